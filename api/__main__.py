@@ -22,7 +22,7 @@ from api.process import open_ports, run_role
 from api.server.connection_limits import tls_context
 from api.server.lifetime import tune_process
 from cluster.config import ApiConfig, Config, load
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.log import get_logger
@@ -61,7 +61,7 @@ def main() -> RoleExit:
         if node.tls_cert:
             tls_context(node.tls_cert, node.tls_key)  # unusable keys are refused before anything starts
         ports = open_ports(config, node, shared=arguments.object_listen is not None)
-    except Refused as error:
+    except (Refused, Unavailable) as error:
         log.error("refused_to_start", code=error.code, reason=error.message)
         return RoleExit.CONFIG
     tune_process()

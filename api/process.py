@@ -32,6 +32,7 @@ from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import allow_idling
+from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
 from cluster.ports import check_exposure
 from cluster.process import notify_ready
@@ -55,13 +56,14 @@ class Ports:
 def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
     """Bind both ports. `shared` is true if another process keeps the same ports bound for this one.
 
-    Raises Refused, and then leaves no socket open.
+    Raises Refused or Unavailable (TakingOver), and then leaves no socket open.
     """
 
     def shares(which: Callable[[ApiConfig], str]) -> bool:
         listen = which(node)
         return shared or (not listen.endswith(":0") and sum(which(other) == listen for other in config.api) > 1)
 
+    refuse_unfinished_takeover(config)
     for listen in (node.object_listen, node.operator_listen):
         check_exposure(node, listen)
     with ExitStack() as undo:

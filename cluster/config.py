@@ -207,6 +207,21 @@ class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     enabled: bool = True
 
 
+class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """The record of a cluster that was created on the folders of MinIO (`cluster.local.takeover`).
+
+    `fingerprint` stands for MinIO's data, and `stamps` for MinIO's last activity. `finished` is the time at which all
+    was copied. `losses` counts what the operator has agreed to leave out. The names are for the status.
+    """
+
+    fingerprint: str
+    finished: str = ""
+    stamps: tuple[int, ...] = ()
+    losses: int = 0
+    first_losses: tuple[str, ...] = ()
+    first_buckets: tuple[str, ...] = ()
+
+
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The whole file. `copies` is the number of replicas of each chunk."""
 
@@ -238,6 +253,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     mirror: MirrorConfig = MirrorConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
+    takeover: TakeoverConfig | msgspec.UnsetType = msgspec.UNSET  # earlier releases refuse the key
     base: str = ""
     """Folder of the file, set by `load`; never written."""
 
@@ -256,6 +272,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def home(self) -> str:
         """The cluster's folder on a drive, for messages and large files. `base` may be a work folder."""
         return home_of(self.base)
+
+    @property
+    def is_taking_over(self) -> bool:
+        """Whether the cluster still lacks a part of MinIO's data."""
+        return bool(self.takeover and not self.takeover.finished)
 
     def shown(self, text: str) -> Path:
         """A path from the file for messages, which must not name a work folder."""

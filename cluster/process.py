@@ -63,13 +63,13 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def end_with_parent() -> Callable[[], None]:
+def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
     """A `preexec_fn` that ends the child when this thread ends. The function it calls is looked up before the fork."""
     prctl = libc.prctl
     parent = os.getpid()
 
     def tie() -> None:
-        prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+        prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
         if os.getppid() != parent:  # the parent died between fork and prctl
             os._exit(1)
 

@@ -95,7 +95,7 @@ api.cli.check < api.cli.metadata < api.cli.hosts
 api.cli.minio_server.ranges, api.cli.minio_server.variables < api.cli.importing, api.cli.minio_server
 api.minio_admin, api.s3.minio < api.cli.importing
 api.cli.users < api.cli.events, api.cli.importing
-api.s3.settings < api.cli.importing
+api.s3.settings < api.cli.importing < api.cli.minio_server
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim

@@ -37,6 +37,7 @@ from cluster.linux import IS_LINUX, require_linux
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start
 from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
 from cluster.typed_files import UnusableFile, read_text
 from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
 
@@ -90,7 +91,7 @@ def directory_of(option: str | None) -> Path:
     if name := profiles.by_option() if option else profiles.requested():
         raise _needs_shell(name)
     require_linux()
-    return Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY)
+    return cluster_folder(Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY))
 
 
 def existing_directory(option: str | None) -> Path:
@@ -154,7 +155,8 @@ def _chosen_directory(option: str | None) -> Path:
 
 def _has_folder() -> bool:
     """On another system than Linux, `./data` can only be the volume of a container."""
-    return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(Path(DEFAULT_DIRECTORY, FILE_NAME)))
+    default = cluster_folder(Path(DEFAULT_DIRECTORY))
+    return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(default / FILE_NAME))
 
 
 def _needs_shell(profile: str) -> Refused:
@@ -185,11 +187,13 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
     try:
         endpoints = read_endpoints(folder)
     except Unavailable as error:
+        with suppress(Refused, OSError):
+            refuse_unfinished_takeover(load(folder / FILE_NAME))
         if error.code == "NotRunning" and (advice := _advice_while_supervised(folder)):
             raise Unavailable(error.code, f"no cluster is ready in {home_of(str(folder))}; {advice}") from None
         raise
     endpoint = endpoints.operator if operator else endpoints.object
-    config = load(folder / FILE_NAME)
+    refuse_unfinished_takeover(config := load(folder / FILE_NAME))
     access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
     if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
         url, source = _exported_endpoint(must_exist=False)

@@ -57,7 +57,10 @@ class Remains:
         newest_first = sorted(self.sources, key=lambda one: one.end, reverse=True)
         packed = [*([pack_setup(self.config)] if self.config else []), *(one.setup() for one in newest_first)]
         found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
-        yield from sorted(found, key=lambda pair: pair[1].config.cluster_id != cluster_id)
+        # A drive that has missed the end of a takeover must not cause a second copy.
+        yield from sorted(
+            found, key=lambda pair: (pair[1].config.cluster_id != cluster_id, pair[1].config.is_taking_over)
+        )
 
 
 def find_disks(folder: Path, given: Iterable[Path]) -> Remains:

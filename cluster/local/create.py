@@ -16,12 +16,12 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import batched, count, islice
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -112,9 +112,11 @@ class Origin:
         return (self.setup and self.setup.secrets(self.cluster_key)) or Secrets()
 
 
-def create(directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False) -> Config:
+def create(
+    directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False, **fields: Any
+) -> Config:
     """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`). A process
-    that goes on as the supervisor saves time with `forks`.
+    that goes on as the supervisor saves time with `forks`. `fields` are further values of the configuration.
 
     Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, BadKeys, BadName,
     PrepareFailed; with an origin also NoKeys, NoClusterKey, KeyDiffers).
@@ -129,7 +131,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None, *, forks
     draft = directory / DRAFT_NAME
     _clear_interrupted(draft)
     _refuse_remains(directory, shape, origin)
-    config = _with_old_settings(_plan(directory, shape, origin), shape, origin)
+    config = msgspec.structs.replace(_with_old_settings(_plan(directory, shape, origin), shape, origin), **fields)
     for api in config.api:
         check_exposure(api, api.object_listen)
         check_exposure(api, api.operator_listen)
@@ -178,17 +180,6 @@ def require_shared_maps(folder: Path) -> None:
                 f"the file system of {folder} has no shared mmap, which the metadata needs. Mount mergerfs with "
                 "`cache.files=partial`, virtiofs with `cache=auto`, and other FUSE file systems without `direct_io`",
             ) from None
-
-
-def refuse_minio_data(folders: Iterable[Path | str]) -> None:
-    """Raises Refused (FolderNotEmpty) if one of the folders is a drive of MinIO, and has no cluster."""
-    for folder in folders:
-        if os.path.exists(Path(folder, ".minio.sys")) and not os.path.exists(Path(folder, FILE_NAME)):
-            raise Refused(
-                "FolderNotEmpty",
-                f"{folder} has the data of MinIO, which Trilith cannot read in place. Nothing was changed. Start "
-                "Trilith in an empty folder while MinIO runs, and copy the buckets with `trilith import s3 URL`",
-            )
 
 
 def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
@@ -325,7 +316,7 @@ def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> C
     if origin is None or origin.setup is None:
         return config
     old, change = origin.setup.config, msgspec.structs.replace
-    settings = {name: getattr(old, name) for name in SHARED}
+    settings = {name: getattr(old, name) for name in (*SHARED, "takeover")}
     settings["audit"] = change(old.audit, webhook=origin.secrets.audit_webhook)
     if not shape.address and shape.chunkds + len(origin.facts.disks) < old.copies:
         settings["copies"] = config.copies

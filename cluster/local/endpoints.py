@@ -18,7 +18,7 @@ ENDPOINTS_FILE = "endpoints.json"
 
 STARTING_FILE = "starting"
 """In the folder of the roles' pid files. The health checks fail while it exists, because a start is creating
-buckets."""
+buckets. A takeover from MinIO writes its progress there."""
 
 FAILED_FILE = "failed"
 """In the same folder. All health checks fail while it exists, because the host cannot serve without an operator."""

@@ -78,7 +78,7 @@ class Service(ExitStack):
         environ = os.environ | {"HOME": home, "MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off"}
         environ |= {"MINIO_BROWSER": "off", "MINIO_CI_CD": "on"}  # the latter allows several folders on one drive
         line = [*command, "server", "--address", f"127.0.0.1:{self.port}", *options, *folders]
-        with self._log.open("w") as log:
+        with self._log.open("a") as log:
             self.process = subprocess.Popen(line, env=environ | variables, stdout=log, stderr=log)
         self.enter_context(self.process)
         self.callback(self.process.terminate)

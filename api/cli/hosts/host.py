@@ -38,11 +38,12 @@ from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import speaks_tcp
 from cluster.installed import restarting_if_replaced
 from cluster.linux import require_linux
-from cluster.local.create import Shape, refuse_minio_data
+from cluster.local.create import Shape
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.takeover import refuse_minio_data
 from cluster.local.waiting import marked_as_waiting
 from cluster.ports import join_listen
 from cluster.process import read_pid

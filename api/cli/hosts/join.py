@@ -61,6 +61,7 @@ from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
 from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.takeover import refuse_minio_data
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
@@ -128,6 +129,7 @@ def join(
     require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
     start_as_owner(folder := directory_of(directory).resolve(), {"disks": disks})
+    refuse_minio_data([folder, *disks])
     write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
     say("starting the processes of this host")
     _retried(partial(_start_supervisor, folder))

@@ -17,6 +17,7 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, PublicAccess, has_authority, key_pin, names_of
+from cluster.local.takeover import cluster_folder
 from cluster.ports import join_listen, listens_on_all_addresses, parse_listen
 from cluster.text import decode_json
 
@@ -32,6 +33,11 @@ def absolute_folders(_context: click.Context, _option: click.Parameter, folders:
     return tuple(dict.fromkeys(map(os.path.abspath, folders)))
 
 
+def member_folders(context: click.Context, option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+    """The callback of --member-dir. MinIO would take a member beside its own files for a bucket."""
+    return absolute_folders(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
+
+
 disk_option = click.option(
     "--disk",
     "disks",
@@ -44,7 +50,7 @@ member_dir_option = click.option(
     "--member-dir",
     multiple=True,
     metavar="FOLDER",
-    callback=absolute_folders,
+    callback=member_folders,
     help="A folder for metadata members; once for each drive (default: DIRECTORY).",
 )
 root_key_option = click.option(

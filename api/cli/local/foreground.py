@@ -33,6 +33,7 @@ from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_change
 from cluster.local.log_pipe import LogPipe
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
+from cluster.local.takeover import outer_folder
 from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
@@ -159,7 +160,8 @@ async def run(
             with contextlib.suppress(OSError):  # the drive has failed
                 (folders.base / ENDPOINTS_FILE).unlink()
             reason = "with the sockets off the drive" if must_move else "with the address"
-            say(f"restarting {reason}" if again else "stopping")
+            if not config.is_taking_over:
+                say(f"restarting {reason}" if again else "stopping")
             if not again:
                 notify("STOPPING=1")
 
@@ -260,8 +262,8 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
         say(readiness.describe(found))
     elif config.api:
         objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
-        home = Path(config.home)
-        folder, logs = home.relative_to(Path.cwd()) if home.parent == Path.cwd() else home, home / config.run
+        home, outer = Path(config.home), outer_folder(Path(config.home))
+        folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
         say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
@@ -298,7 +300,7 @@ def welcome(
     folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
 ) -> str:
     """The message with endpoints, files, and commands to copy."""
-    where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
+    where = "" if (named := outer_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
     command = _shortest(program())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
     return f"""Trilith is ready.

@@ -45,7 +45,7 @@ from cluster.installed import ProgramReplaced, restarting_if_replaced
 from cluster.limits import MIB, Timings
 from cluster.local.address import address_advice, apply_change, own_servers
 from cluster.local.api_processes import fit_apis, note_automatic
-from cluster.local.create import STEWARD_NAME, Shape, create, refuse_minio_data
+from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints
 from cluster.local.exits import ends_within
 from cluster.local.hints import program
@@ -64,6 +64,7 @@ from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.shown_log import DETACHED_VARIABLE, unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, already_running, locked
 from cluster.local.systemd import unit
+from cluster.local.takeover import refuse_minio_data, refuse_unchecked_takeover, refuse_unfinished_takeover
 from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, rest_bytes, shortage
@@ -198,7 +199,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], apply_file: 
     shape = start_as_owner(folder, shape, serves=True)
     if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
         say(f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO")
-    refuse_minio_data([folder])
+    refuse_minio_data([folder, *(() if (folder / FILE_NAME).exists() else shape["disks"])])
     if shape["chunkds"] is not None:
         _refuse_if_running(folder)
     refuse_unfinished_recovery(folder)
@@ -239,7 +240,8 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
 
 
 def _check_folder(folder: Path) -> None:
-    """Raises Refused (RecoveryUnderWay, CopiedFolder, WrongOwner) if `up` must not run in the folder."""
+    """Raises Refused (RecoveryUnderWay, CopiedFolder, WrongOwner, MinioChanged) or Unavailable (TakingOver) if `up`
+    must not run in the folder."""
     refuse_files_of_root(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
@@ -247,6 +249,7 @@ def _check_folder(folder: Path) -> None:
         if has_moved(config):
             message = f"{folder} is a folder of a server that was moved or copied; give all of them to `trilith server`"
             raise Refused("CopiedFolder", message)
+        refuse_unchecked_takeover(config)
 
 
 def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
@@ -256,6 +259,9 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
         apply_change(stored, change)
     whole = _config(folder, shape)
     config = local_nodes_only(whole)
+    refuse_unfinished_takeover(whole)
+    if whole.is_taking_over:  # lifecycle rules would delete what a repeated copy then misses
+        config = msgspec.structs.replace(config, steward=())
     if advice := address_advice(whole):
         say(advice)
     foreground.check_startable(whole, config)

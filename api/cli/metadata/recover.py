@@ -15,7 +15,7 @@ import click
 import msgspec
 
 from api.backup.opening import canonical, is_destination, is_remote, open_destination
-from api.cli.local.first_start import absolute_folders
+from api.cli.local.first_start import absolute_folders, member_folders
 from api.cli.local.named_paths import prepare_folder
 from api.cli.local.up import start_and_report, stop_cluster
 from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
@@ -93,7 +93,7 @@ class _Options:
     "--member-dir",
     multiple=True,
     metavar="FOLDER",
-    callback=absolute_folders,
+    callback=member_folders,
     help="A folder for metadata members, which may have old ones; once for each drive.",
 )
 @click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")

@@ -19,7 +19,14 @@ from api.cli.local.folders.folder_set import FolderSet
 from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.buckets import default_buckets, make_bucket
-from api.cli.minio_server.folders import check_usable, expand, foreign_folders, serve_as_owner
+from api.cli.minio_server.folders import (
+    check_usable,
+    cluster_folders,
+    expand,
+    foreign_folders,
+    needs_takeover,
+    serve_as_owner,
+)
 from api.cli.minio_server.targets import given_targets, store_targets
 from api.cli.minio_server.variables import Variables
 from api.cli.options import apis_option, copies_option, shape_of
@@ -28,21 +35,19 @@ from api.client.endpoint import directory_of, local
 from api.client.http import Client
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
-from cluster.limits import MIB
 from cluster.linux import require_linux
 from cluster.local.api_processes import note_automatic
 from cluster.local.create import DRAFT_NAME, create
 from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.settings import change_settings
+from cluster.local.takeover import refuse_minio_data
 from cluster.ports import is_loopback, parse_listen
 
 _BITNAMI = Path("/bitnami/minio")
 """Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
-
-_SMALL_RESERVE = {"limits.free_bytes_min": 64 * MIB, "limits.free_percent_min": 1.0}
-"""A single folder is often a small tmpfs, or on the well-filled drive of a laptop (chosen)."""
 
 
 @click.command()
@@ -82,21 +87,28 @@ def server(
 
     Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
     as --dir. The start names each MINIO_ variable that it does not use.
+
+    If the folders have the data of MinIO, the first start copies that data into FOLDER/.trilith, and clients get 503
+    meanwhile. MinIO's files stay as they are.
     """
     require_linux()
     _exit_at_sigterm()
     variables = Variables(os.environ)
-    paths = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
+    given = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
     listeners = _listeners(variables, address, console_address)
     key, values = settings.given_root_key(variables), settings.given_settings(variables)
     buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
     targets = given_targets(variables)
+    paths = cluster_folders(given)
+    for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None
     if variables.unused:
         say(f"these variables are not used: {', '.join(variables.unused)}")
     serve_as_owner(paths)
+    create_on = partial(_create, shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY})
+    if for_takeover is not None:
+        _take_over(given, paths, for_takeover, shape | listeners, certificate, create_on)
     with FolderSet(paths, is_server=True, check=check_usable) as folders:
-        first = shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY}
-        folders.open(partial(_create, folders, first))
+        folders.open(partial(create_on, folders))
         config = _follow_variables(load(folders.base / FILE_NAME), key, values)
         config = settings.store_certificate(config, certificate)
         working = [one.path for one in folders.own if not one.problem]
@@ -108,6 +120,27 @@ def server(
         applying = [partial(apply_at_start, apply_file)] if apply_file else []
         steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
         run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
+
+
+def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
+    """MinIO's variables, with the contents of the files that perhaps only root can read."""
+    root = key or settings.WELL_KNOWN_KEY
+    secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
+    return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})
+
+
+def _take_over(*arguments: Any) -> None:
+    """Run a `Takeover` with these arguments. Exits unless it succeeds."""
+    from api.cli.minio_server.takeover.child import forked  # other servers would keep it in memory
+
+    def run() -> None:
+        from api.cli.minio_server.takeover.steps import Takeover
+
+        Takeover(*arguments).run()
+
+    with forked(run) as wait:
+        if code := wait():
+            sys.exit(CommandExit.OK if code == CommandExit.INTERRUPTED else code)
 
 
 def _exit_at_sigterm() -> None:
@@ -144,20 +177,22 @@ def _behind_public_ports(config: Config, listeners: dict[str, Any]) -> dict[str,
     return found
 
 
-def _create(found: FolderSet, given: dict[str, Any]) -> None:
+def _create(given: dict[str, Any], found: FolderSet, **fields: Any) -> None:
     """Create the cluster. The addresses are not stored, so `trilith up` serves it on loopback only."""
     folders = [one.path for one in found.folders]
     if any(one.look.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
         advice = f"Mount all drives, and give all folders. If that file is lost, run {found.recovery()}"
         raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
+    if "takeover" not in fields:  # a drive of MinIO that has responded only now
+        refuse_minio_data(folders)
+    fields["limits"] = settings.first_limits(len(folders))
     if len(folders) == 1:
-        config = create(folders[0], shape_of(given, members=1, chunkds=1, apis=1), forks=True)
-        change_settings(config, _SMALL_RESERVE, write=True)
+        create(folders[0], shape_of(given, members=1, chunkds=1, apis=1), forks=True, **fields)
         return
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
     shape = shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks))
-    note_automatic(create(folders[0], shape, forks=True), None if given.get("apis") else shape.apis)
+    note_automatic(create(folders[0], shape, forks=True, **fields), None if given.get("apis") else shape.apis)
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:

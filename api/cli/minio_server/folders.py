@@ -3,13 +3,14 @@
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 
 from api.cli.local.folders.folder import Access
-from api.cli.local.folders.folder_set import HANG_S
+from api.cli.local.folders.folder_set import HANG_S, PATIENCE_S
+from api.cli.local.folders.own_files import config_in, read_copy, read_files
 from api.cli.local.named_paths import start_as_owner
 from api.cli.minio_server.ranges import expand_ranges
 from api.operations.names import invalid_bucket
@@ -17,11 +18,12 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import account_of
-from cluster.local.create import refuse_minio_data, require_shared_maps
+from cluster.local.create import require_shared_maps
 from cluster.local.hosts import is_open_to_hosts, refuse_copy
 from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
+from cluster.local.takeover import INNER_NAME, MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
 from cluster.local.waiting import refuse_waiting_host
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
@@ -31,7 +33,7 @@ _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+foun
 def expand(words: Iterable[str]) -> list[Path]:
     """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
     names = islice(chain.from_iterable(map(_expand, words)), HOST_DISKS_MAX + 1)
-    folders = [*map(_resolved, names)]
+    folders = [outer_folder(_resolved(name)) for name in names]
     if len(folders) > HOST_DISKS_MAX:
         raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
     for folder in folders:
@@ -54,6 +56,44 @@ def _expand(word: str) -> Iterator[str]:
     return expand_ranges(word)
 
 
+def cluster_folders(given: Sequence[Path]) -> list[Path]:
+    """The cluster's folder in each given folder. An empty drive beside the drives of MinIO gets an inner folder too."""
+    found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
+    if not any(is_outer for _, is_outer in found.values()):
+        return [*given]
+    return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
+
+
+def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
+    """Whether the start must first copy MinIO's data, or check that MinIO has not changed that data."""
+    if given == folders:
+        return False
+    inner = dict(zip(given, folders, strict=True))
+
+    def look(outer: Path) -> Config | None:
+        copy = read_copy(inner[outer])
+        return config_in(copy.files if copy else read_files(inner[outer]))
+
+    found = _look_at_all(given, look)
+    if configs := [*filter(None, found.values())]:
+        return any(one.is_taking_over or (one.takeover and may_have_run(one.takeover, found)) for one in configs)
+    return any(os.path.exists(one / MINIO_NAME) for one in found)
+
+
+def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
+    """The results for the folders whose drives respond."""
+    found: dict[Path, T] = {}
+
+    def note(folder: Path) -> None:
+        found[folder] = look(folder)
+
+    accesses = [Access().start(partial(note, one)) for one in folders]
+    for seconds in (HANG_S, PATIENCE_S):
+        for access in () if found and seconds > HANG_S else accesses:
+            access.wait(seconds)
+    return found.copy()
+
+
 def serve_as_owner(folders: Sequence[Path]) -> None:
     """If root starts a server on the folders of an account of this system, continue as that account.
 
@@ -63,15 +103,15 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
     owners: dict[Path, int] = {}
 
     def look(folder: Path) -> None:
+        folder = folder if os.path.exists(folder) else outer_folder(folder)
         owner = other_owner(folder)
         if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # a new volume, for anybody
             owners[folder] = owner.st_uid
 
     for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
         access.wait(HANG_S)
-    found = {
-        one: owners[one] for one in folders if owners.get(one, 0) not in _IN_EVERY_IMAGE and account_of(owners[one])
-    }
+    places = (one if one in owners else outer_folder(one) for one in folders)
+    found = {one: uid for one in places if (uid := owners.get(one, 0)) not in _IN_EVERY_IMAGE and account_of(uid)}
     for folder, uid in found.items():
         if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
             start_as_owner(folder, {}, serves=True)
@@ -82,7 +122,6 @@ def check_usable(folder: Path) -> None:
     """Raises Refused if no server may start on a folder."""
     refuse_files_of_root(folder)
     refuse_waiting_host(folder)
-    refuse_minio_data([folder])
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         if is_open_to_hosts(config := load(folder / FILE_NAME)):
@@ -92,12 +131,15 @@ def check_usable(folder: Path) -> None:
 
 
 def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
-    """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others."""
+    """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others. The
+    subfolders beside `.minio.sys` belong to MinIO, and are left out."""
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
     own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
-    for folder in folders:
-        if folder in own:  # `trilith disk add` takes a whole folder
+    for folder in map(outer_folder, folders):
+        if folder in own or (
+            folder not in folders and os.path.exists(folder / MINIO_NAME)
+        ):  # a disk may be a whole folder
             continue
         for one in sorted(folder.glob("*/")):
             if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):

@@ -10,6 +10,7 @@ from cluster.config import Config, S3Config
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials, write_credentials
+from cluster.limits import MIB, Limits
 from cluster.local.key_files import accepted_file
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
@@ -47,6 +48,11 @@ def replace_root_key(config: Config, key: Credentials) -> None:
         )
     accepted_file(config).unlink(missing_ok=True)
     write_credentials(file, key)
+
+
+def first_limits(folders: int) -> Limits:
+    """A single folder is often a small tmpfs, or on the well-filled drive of a laptop, so its reserve is small."""
+    return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
 
 
 def given_settings(variables: Variables) -> dict[str, Any]:

@@ -35,6 +35,11 @@ class Variables:
         """The whole names of the variables that nobody has read."""
         return sorted(PREFIX + name for name in self._unused)
 
+    def with_secrets(self, secrets: Mapping[str, str]) -> dict[str, str]:
+        """All variables by their whole names. The `secrets` replace the variables and files of the same names."""
+        kept = {name: value for name, value in self._values.items() if name.removesuffix("_FILE") not in secrets}
+        return {PREFIX + name: value for name, value in (kept | dict(secrets)).items() if value}
+
     def endings(self, name: str) -> list[str]:
         """The endings with which a variable is set: `_ID` for `NAME_ID`, and the empty one for `NAME`."""
         return sorted(one.removeprefix(name) for one in self._values if f"{one}_".startswith(f"{name}_"))

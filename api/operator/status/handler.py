@@ -56,6 +56,7 @@ from api.operator.status import (
     services,
     slices,
     stopping,
+    takeover,
     workers,
 )
 from api.operator.status.report import Memory, Report, Survey, Table
@@ -101,6 +102,7 @@ OF_METADATA = {
     "edges": edges.read,
     "backups": backups.read,
     "pause": pause.read,
+    "takeover": takeover.read,
 }
 
 SUBJECTS = (*OF_NODES, *OF_METADATA)

@@ -75,6 +75,7 @@ class Memory:
     addresses: dict[str, set[str]] = field(default_factory=dict)  # by host name
     resolved_until: dict[str, float] = field(default_factory=dict)  # by host name
     outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))  # for LDAP and DNS
+    minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # a drive may hang
 
 
 @dataclass

@@ -27,6 +27,7 @@ from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
+from cluster.local.takeover import INNER_NAME
 from cluster.process import remove_pid, use_one_heap, write_pid
 from cluster.text import prepare_types
 from cluster.volumes import depth_of, is_mount_point
@@ -170,6 +171,8 @@ class Folder:
         with suppress(FileNotFoundError):  # fails on a read-only drive, and waits for a frozen one
             os.rmdir(self.path / ".trilith-probe")
         if self._lock is None:
+            if self.path.name == INNER_NAME:
+                self.path.mkdir(exist_ok=True)
             (self.path / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
             self._lock = take_lock(self.path / RUN_NAME)
 
@@ -244,6 +247,8 @@ class Folder:
 
 
 def _look_at(folder: Path) -> Look:
+    if (outer := _standing_for(folder)) != folder:
+        return Look(identity_of(outer), mount=_mount_of(outer))
     identity, names, copy = identity_of(folder), os.listdir(folder), read_copy(folder)
     files, disks, nodes, written = read_files(folder, copy.files if copy else ()), {}, set(), set()
     for name in (".", *filter(_NODE.fullmatch, names)):
@@ -254,14 +259,25 @@ def _look_at(folder: Path) -> Look:
         with suppress(OSError):
             if (folder / name).stat().st_mtime_ns >= (folder / COPY_FILE).stat().st_mtime_ns:
                 written.add(name)
-    mount, is_empty = Mount(depth_of(folder), is_mount_point(folder)), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
+    mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
     _require_same(folder, identity)  # the mount point below must not be recorded as the place of these nodes
     return Look(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
 
 
+def _standing_for(folder: Path) -> Path:
+    """A new drive in place of one of MinIO lacks the inner folder, and counts as empty."""
+    return folder.parent if folder.name == INNER_NAME and not os.path.lexists(folder) else folder
+
+
+def _mount_of(folder: Path) -> Mount:
+    if folder.name == INNER_NAME and not is_mount_point(folder):
+        folder = folder.parent
+    return Mount(depth_of(folder), is_mount_point(folder))
+
+
 def _require_same(folder: Path, identity: str) -> None:
-    if identity_of(folder) != identity:
+    if identity_of(_standing_for(folder)) != identity:
         raise OSError(errno.ESTALE, "a drive was mounted or unmounted just now")
 
 

@@ -40,6 +40,7 @@ from cluster.local.hints import recover
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.supervisor import announced
+from cluster.local.takeover import outer_folder
 from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, path_key
 
 HANG_S = 5.0
@@ -183,7 +184,7 @@ class FolderSet(ExitStack):
         is_new = not any(one.look.config for one in self.folders)
         for one in self.folders:  # a mount point without its drive often belongs to root
             if not one.hangs and (is_new or one.look.config):
-                _require_rights(one.path)
+                require_rights(one.path)
 
     def _create(self, create: Callable[[], object]) -> None:
         for one in self.folders:  # a folder that does not respond is not empty
@@ -350,7 +351,8 @@ class FolderSet(ExitStack):
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
             ours = [one for one in self.folders if one.look.cluster_id in ("", self._config.cluster_id)]
-            set_keys(self.base, {key for one in ours for key in (one.look.identity, path_key(one.path)) if key})
+            paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
+            set_keys(self.base, {*(one.look.identity for one in ours), *map(path_key, paths)} - {""})
 
     def _read(self, read: Callable[[Folder], None], seconds: float) -> None:
         for access in [one.reading.start(partial(read, one)) for one in self.folders]:
@@ -381,7 +383,7 @@ def _raise_refusals(errors: Iterable[Exception | None]) -> None:
             raise error
 
 
-def _require_rights(folder: Path) -> None:
+def require_rights(folder: Path) -> None:
     """Raises Refused (BadFolder) if this user has no right to write to a folder."""
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
     if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):

@@ -84,10 +84,10 @@ def test_bad_input_is_refused_before_anything_is_made(words, variables, reason):
     assert not any(Path().iterdir())
 
 
-@pytest.mark.parametrize("line", ["server d", "server e d", "up d", "init d"])
-def test_a_drive_of_minio_is_left_untouched(line):
+@pytest.mark.parametrize("line", ["up d", "init d", "up e --disk d"])
+def test_no_other_command_makes_a_cluster_on_a_drive_of_minio(line):
     Path("d/.minio.sys").mkdir(parents=True)
-    assert "trilith import s3" in run(line, code=1)
+    assert "`trilith server " in run(line, code=1)
     assert sorted(map(str, Path().rglob("*"))) == ["d", "d/.minio.sys"]
 
 

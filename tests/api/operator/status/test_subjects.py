@@ -26,7 +26,7 @@ from api.server import audit_log
 from api.steward.lease import StewardLease
 from api.workers import states
 from chunkd import pollers
-from cluster.config import S3Config
+from cluster.config import S3Config, TakeoverConfig
 from cluster.errors import Unavailable
 from cluster.identity import Credentials
 from cluster.ldap import LdapConfig
@@ -458,6 +458,13 @@ async def the_supervisor_finds_an_empty_mount_point(_patch):
     async with watched() as w:
         (run := w.cluster.config.path(w.cluster.config.run)).mkdir(exist_ok=True)
         (run / FINDINGS_FILE).write_text('[["degraded", "the folder /d1 is empty", ["disk", "replace", "chunk-1"]]]')
+        yield w
+
+
+@breaks("takeover", "left out 2 items: photos/a, ...", "", "advice")
+async def a_takeover_has_left_objects_out(_patch):
+    state = TakeoverConfig(fingerprint="", finished="2026-01-01T00:00:00Z", losses=2, first_losses=("photos/a",))
+    async with watched(takeover=state) as w:
         yield w
 
 

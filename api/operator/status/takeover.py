@@ -1,0 +1,52 @@
+"""A takeover of MinIO's folders in the status: its accepted losses, and the files that MinIO has left."""
+
+from pathlib import Path
+
+import trio
+
+from api.http.counters import Row
+from api.operator.status.report import NAMES_MAX, Report, Survey
+from cluster.config import Config, TakeoverConfig
+from cluster.local.takeover import MINIO_NAME, REPORT_FILE, may_have_run, minio_folders
+from cluster.text import plural
+from metaraft.protocol.model import SpaceInfo
+
+_LOOK_S = 1.0  # the subject `folders` reports a drive that hangs
+_LOSSES: Row[int] = ("trilith_takeover_losses", "Items of MinIO whose loss was accepted at the takeover.", float)
+
+
+async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+    """Report nothing unless the cluster has taken over from MinIO."""
+    config = survey.config
+    if not (state := config.takeover) or not state.finished:
+        return
+    report.measure([_LOSSES], [state.losses])
+    report.add("fact", f"this cluster took over the data of MinIO at {state.finished}")
+    if state.losses:
+        names = ", ".join(state.first_losses) + ", ..." * (state.losses > len(state.first_losses))
+        text = f"the takeover from MinIO left out {plural(state.losses, 'item')}: {names}"
+        report.add("advice", f"{text}; its start wrote the reasons to .trilith/{REPORT_FILE}")
+    folders, has_run = list[Path](), False
+    with trio.move_on_after(_LOOK_S):
+        folders, has_run = await trio.to_thread.run_sync(
+            _look, config, state, abandon_on_cancel=True, limiter=survey.memory.minio_folders
+        )
+    where = ", ".join(map(str, folders))
+    if has_run:
+        advice = (
+            "Trilith does not serve what MinIO stores. Stop MinIO, and restart Trilith, which then compares the data"
+        )
+        report.add("degraded", f"MinIO seems to have run in {where} since the takeover. {advice}")
+    elif folders:
+        names = ", ".join((MINIO_NAME, *state.first_buckets[:NAMES_MAX]))
+        names += " and the folders of the other buckets" * (len(state.first_buckets) > NAMES_MAX)
+        condition = "neither the way back nor the items that were left out" if state.losses else "no way back"
+        report.add(
+            "advice",
+            f"MinIO's files are still in {where}. When you need {condition}, delete {names} there. Keep .trilith",
+        )
+
+
+def _look(config: Config, state: TakeoverConfig) -> tuple[list[Path], bool]:
+    folders = minio_folders(config)
+    return folders, may_have_run(state, folders)

@@ -1,0 +1,54 @@
+"""`python -m tests.migration.killed PATTERN COUNT WORD...` runs `trilith WORD...`, and freezes it at a chosen moment.
+
+The moment is just before a request, a rename or a removal, when COUNT of them have matched the pattern. The test then
+calls `kill_all`.
+"""
+
+import itertools
+import os
+import re
+import signal
+import sys
+from contextlib import suppress
+
+from api.cli.main import main
+from cluster.process import start_time
+from tests.polling import block_until
+
+FROZEN = "frozen at the moment"
+
+
+def kill_all(leader):
+    """Kill this program with all its processes. None of them sees the end of another."""
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in _session_of(leader):
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+    block_until(lambda: not any(map(start_time, _session_of(leader))))
+
+
+def _session_of(leader):
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with suppress(ProcessLookupError):
+            if os.getsid(pid) == leader:
+                yield pid
+
+
+def _run(pattern, count, *words):
+    matches, said = itertools.count(1), os.readlink("/proc/self/fd/2")
+
+    def hook(event, arguments):
+        if event in ("http.client.send", "os.rename", "shutil.rmtree"):
+            text = f"{event} {bytes(arguments[1][:2000]) if event == 'http.client.send' else arguments}"
+            if re.search(pattern, text) and next(matches) == int(count):
+                with open(said, "a") as file:
+                    file.write(f"{FROZEN}\n")
+                os.kill(os.getpid(), signal.SIGSTOP)
+
+    os.setsid()
+    sys.addaudithook(hook)
+    main(words)
+
+
+if __name__ == "__main__":
+    _run(*sys.argv[1:])

@@ -1,0 +1,231 @@
+"""A real MinIO is filled, stopped and replaced by `trilith server` (docs/migration.md)."""
+
+import re
+import shutil
+import sys
+import time
+from functools import cache
+from typing import NamedTuple
+
+import pytest
+
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.client.presigned import presigned_link
+from tests.clients.environments import program
+from tests.folders import DISK, short_folder
+from tests.migration.facts import differences, read_facts
+from tests.migration.filling import fill, put
+from tests.migration.killed import FROZEN, kill_all
+from tests.migration.stores import ENCODING, VARIABLES, Service, files_of
+from tests.polling import block_until
+from tests.probe.servers import TRILITH, trilith
+
+pytestmark = pytest.mark.clients
+
+RELEASES = ("minio-2023.08", "minio-2024.02", "minio-2024.12", "minio")
+
+
+class Filled(NamedTuple):
+    """The folders of a stopped MinIO, and what it has shown."""
+
+    release: str
+    folders: list
+    keys: dict
+    facts: dict
+
+    def minio(self, **options):
+        return Service([program(self.release)], self.folders, VARIABLES | ENCODING, **options)
+
+    def trilith(self, command=TRILITH, port=None, **variables):
+        return Service(command, self.folders, VARIABLES | ENCODING | variables, "--apis=1", port=port)
+
+    def differences(self, service):
+        return differences(self.facts, read_facts(service.ready(), self.keys))
+
+
+@pytest.fixture(scope="module")
+def originals():
+    with short_folder(DISK) as top:
+
+        @cache
+        def make(release, drives):
+            volume = Filled(release, [top / f"{release}-{drives}" / f"d{n}" for n in range(drives)], {}, {})
+            with volume.minio() as old:
+                volume.keys.update(fill(old.ready()))
+                volume.facts.update(read_facts(old.store, volume.keys))
+            return volume
+
+        yield make
+
+
+@pytest.fixture
+def filled(originals):
+    """Returns a copy of a filled volume."""
+    with short_folder(DISK) as top:
+
+        def copy(drives=1, release="minio"):
+            volume = originals(release, drives)
+            return volume._replace(folders=[shutil.copytree(one, top / one.name) for one in volume.folders])
+
+        yield copy
+
+
+def status(folder):
+    return trilith("status", folder).stdout
+
+
+def damage(folder, key):
+    (part,) = folder.glob(f"{key}/*/part.1")
+    with part.open("r+b") as file:
+        file.seek(1000)
+        file.write(b"damage")
+
+
+@pytest.mark.parametrize("drives", [1, 4])
+@pytest.mark.parametrize("release", RELEASES)
+def test_clients_see_the_same_and_minio_serves_its_unchanged_files_again(filled, release, drives):
+    volume = filled(drives, release)
+    files, version = files_of(volume.folders), volume.facts["/versions/deleted Version"][0][0]
+    with volume.trilith() as new:
+        assert volume.differences(new) == {}, new.said
+        assert ("coded 2+2" in new.said) == (drives == 4)
+        access = Access(new.store.url, *volume.keys["key of a member"])
+        link = presigned_link(access, "GET", Name("versions", "deleted", version), 3600, time.time())
+        assert new.store.fetch(link).body == b"first deleted"
+    assert files_of(volume.folders) == files
+    with volume.minio(port=new.port) as old:
+        assert volume.differences(old) == {}
+        assert old.store.fetch(link).body == b"first deleted"
+
+
+def test_drives_may_fail_before_and_after_and_nothing_is_copied_again(filled):
+    volume = filled(4)
+    first, second, third, last = volume.folders
+    shutil.rmtree(second)
+    damage(third, "plain/parts")
+    with volume.trilith() as new:
+        assert volume.differences(new) == {}
+        new.store.must("DELETE", "/plain/a0")
+        volume = volume._replace(facts=read_facts(new.store, volume.keys))
+    shutil.rmtree(first)
+    with volume.trilith() as new:
+        assert volume.differences(new) == {}
+        put(new.store, "/new")
+        put(new.store, "/new/large", bytes(2_000_000))
+        assert "is missing" in status(first)
+        first.mkdir()
+        block_until(lambda: time.sleep(3) or status(last), lambda text: "  ok  " in text, logs=lambda: new.said)
+        assert [one.name for one in first.iterdir()] == [".trilith"]
+    for one in (first, second):
+        shutil.rmtree(one / ".trilith")
+    words = re.search(r"`\S+ (recover .*)`", volume.trilith().refusal())[1].split()
+    try:
+        assert "made cluster" in trilith(*words, "--yes", "--port=0", "--admin-port=0").stdout
+    finally:
+        trilith("down", third)
+    with volume._replace(folders=[third, last]).trilith() as new:
+        block_until(lambda: "Trilith " in new.said or new.process.poll() is not None)
+        assert [new.store.send("GET", f"/plain/{key}").status for key in ("a0", "parts")] == [404, 200], new.said
+        assert "MinIO's files are still in" in status(third)
+
+
+def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(filled):
+    volume = filled()
+    (folder,) = volume.folders
+    damage(folder, "plain/parts")
+    said = volume.trilith().refusal()
+    assert "plain/parts" in said
+    assert "TRILITH_ACCEPT_LOSSES=1" in said
+    with volume.trilith(TRILITH_ACCEPT_LOSSES="1") as new:
+        assert {name.split()[0] for name in volume.differences(new)} == {"/plain/parts"}
+        new.store.must("DELETE", "/plain/a0")
+        assert trilith("backup", "add", f"{folder.parent}/backup/", "--dir", folder).returncode == 0
+    key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
+    try:
+        options = (f"--cluster-key-file={key}", "--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0")
+        done = trilith("backup", "restore", folder.parent / "backup", folder, *options)
+        assert done.returncode == 0, done.stdout
+    finally:
+        trilith("down", folder)
+    with volume.trilith() as new:
+        assert new.ready().send("GET", "/plain/a0").status == 404
+        assert "left out 1 item: plain/parts" in status(folder)
+
+
+def test_only_a_change_by_minio_stops_a_later_start_and_its_files_can_go(filled):
+    volume = filled()
+    (folder,) = volume.folders
+    with volume.trilith() as new:
+        put(new.ready(), "/plain/from-trilith")
+        with volume.minio() as old:
+            old.ready()
+        assert "MinIO seems to have run" in status(folder)
+    with volume.trilith() as new:
+        new.ready()
+        assert "delete .minio.sys, audit, empty" in status(folder)
+    with volume.minio() as old:
+        put(old.ready(), "/plain/from-minio")
+    assert "MinIO may have run" in trilith("up", folder).stdout
+    value = re.search(r"TRILITH_ACCEPT_LOSSES=([\w-]+)", volume.trilith(TRILITH_ACCEPT_LOSSES="9").refusal())[1]
+    with volume.trilith(TRILITH_ACCEPT_LOSSES=value) as new:
+        assert new.ready().send("GET", "/plain/from-minio").status == 404
+    for one in {*folder.iterdir()} - {folder / ".trilith"}:
+        shutil.rmtree(one)
+    with volume.trilith() as new:
+        assert {name.split()[0] for name in volume.differences(new)} == {"/plain/from-trilith"}
+        assert "MinIO" not in status(folder)
+
+
+def test_a_minio_that_still_takes_writes_is_noticed(filled):
+    volume = filled()
+    with volume.minio() as old:
+        old.ready()
+        with volume.trilith() as new:
+            block_until(lambda: "in all" in new.said, logs=lambda: new.said)
+            put(old.store, "/audit/late")
+            assert "has changed since the copy began" in new.refusal()
+
+
+MOMENTS = (
+    (r"rename.*cluster\.toml\.draft", 1),
+    (r"rename.*cluster\.key", 1),
+    (r"rename.*draft'.*cluster\.toml'", 1),
+    (r"rename.*cluster\.copy", 1),
+    ("POST /kms", 1),
+    ("POST / ", 6),
+    ("POST / ", 19),
+    ("POST / ", 30),
+    (r"PUT /locked\?", 2),
+    ("PUT /locked/", 4),
+    ("PUT /plain/parts.*partNumber=2", 1),
+    (r"POST /plain/parts\?uploadId", 1),
+    (r"PUT /plain\?", 2),
+    (r"PUT /secret\?", 1),
+    ("DELETE /suspended/", 2),
+    ("PUT /versions/null-between", 3),
+    (r"GET /versions\?uploads", 1),
+    (r"rename.*cluster\.toml'", 1),
+    (r"rename.*cluster\.copy", 1),
+    (r"rename.*endpoints", 1),
+)
+"""Each moment is later in the takeover than the moment before, and the counts begin again with each start."""
+
+
+def test_kills_at_twenty_moments_change_no_result(filled):
+    volume = filled()
+    files = files_of(volume.folders)
+    for number, (pattern, count) in enumerate(MOMENTS):
+        with volume.trilith([sys.executable, "-m", "tests.migration.killed", pattern, str(count)]) as new:
+            try:
+                block_until(lambda: FROZEN in new.said or "is ready" in new.said or new.process.poll() is not None)
+                assert FROZEN in new.said, (pattern, new.said)
+                assert new.store.send("GET", "/versions/same").status == (503 if number < 19 else 200)
+            finally:
+                kill_all(new.process.pid)
+        if number % 3 == 1:  # the record is not synced, so a power cut may lose it
+            shutil.rmtree(volume.folders[0] / ".trilith" / ".takeover", ignore_errors=True)
+    with volume.trilith() as new:
+        assert volume.differences(new) == {}
+        assert not new.store.must("GET", "/plain", {"uploads": ""}).texts("Upload")
+    assert files_of(volume.folders) == files
