@@ -1,6 +1,6 @@
 """Reads all that clients can see of a store, and compares two readings. A reading changes nothing, and is valid JSON.
 
-What docs/minio-server.md lists as a difference is left out: the checksum that Trilith adds, and signed requests to a
+What docs/migration.md lists as a difference is left out: the checksum that Trilith adds, and signed requests to a
 public bucket.
 """
 

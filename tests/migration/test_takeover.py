@@ -140,7 +140,7 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
     with volume.trilith(TRILITH_ACCEPT_LOSSES="1") as new:
         assert {name.split()[0] for name in volume.differences(new)} == {"/plain/parts"}
         new.store.must("DELETE", "/plain/a0")
-        assert trilith("backup", "add", f"{folder.parent}/backup/", "--dir", folder).returncode == 0
+        assert trilith("backup", "add", folder.parent / "backup", "--full", "--dir", folder).returncode == 0
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
     try:
         options = (f"--cluster-key-file={key}", "--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0")

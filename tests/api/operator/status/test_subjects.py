@@ -464,7 +464,8 @@ async def the_supervisor_finds_an_empty_mount_point(_patch):
 @breaks("takeover", "left out 2 items: photos/a, ...", "", "advice")
 async def a_takeover_has_left_objects_out(_patch):
     state = TakeoverConfig(fingerprint="", finished="2026-01-01T00:00:00Z", losses=2, first_losses=("photos/a",))
-    async with watched(takeover=state) as w:
+    async with watched() as w:
+        msgspec.structs.force_setattr(w.cluster.config, "takeover", state)
         yield w
 
 
