@@ -211,13 +211,15 @@ class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     """The record of a cluster that was created on the folders of MinIO (`cluster.local.takeover`).
 
     `fingerprint` stands for MinIO's data, and `stamps` for MinIO's last activity. `finished` is the time at which all
-    was copied. `losses` counts what the operator has agreed to leave out. The names are for the status.
+    was copied. `losses` counts what the operator has agreed to leave out, and `notes` counts the other differences.
+    The names are for the status.
     """
 
     fingerprint: str
     finished: str = ""
     stamps: tuple[int, ...] = ()
     losses: int = 0
+    notes: int = 0
     first_losses: tuple[str, ...] = ()
     first_buckets: tuple[str, ...] = ()
 

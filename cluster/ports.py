@@ -182,7 +182,11 @@ def _hold(listen: str, stack: contextlib.ExitStack) -> str:
         held, address = socket_for(host, port)
         stack.enter_context(held)
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        held.bind(address)
+        try:
+            held.bind(address)
+        except OSError:  # the closed connections of a former listener keep the port for a minute
+            held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            held.bind(address)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             hint = "choose another with --port or --admin-port (0: any free one)"

@@ -1,7 +1,7 @@
 """Reads all that clients can see of a store, and compares two readings. A reading changes nothing, and is valid JSON.
 
-What docs/migration.md lists as a difference is left out: the checksum that Trilith adds, and signed requests to a
-public bucket.
+What docs/migration.md lists as a difference is left out: the checksum that Trilith adds, the milliseconds in a
+listing of objects, the dates of buckets, and signed requests to a public bucket.
 """
 
 import hashlib
@@ -58,14 +58,13 @@ def _leaves(node, path=""):
 
 def _objects(store, bucket):
     current = _listed(store.must("GET", f"/{bucket}", {"list-type": "2"}), bucket)
-    facts = {f"/{bucket}/{one.value('Key')} listed": _entry(one) for one in current}
-    is_versioned = b"<Status>" in store.send("GET", f"/{bucket}", {"versioning": ""}).body
-    for one in _listed(store.must("GET", f"/{bucket}", {"versions": ""}), bucket) if is_versioned else current:
+    facts = {f"/{bucket}/{one.value('Key')} listed": _entry(one, "seconds") for one in current}
+    for one in _listed(store.must("GET", f"/{bucket}", {"versions": ""}), bucket):
         path, version = f"/{bucket}/{one.value('Key')}", one.value("VersionId")
         order = facts.setdefault(f"{path} {one.name}", [])
         order.append([version, one.value("IsLatest"), *_entry(one)])
         if one.name != "DeleteMarker":
-            found = _version(store, path, {"versionId": version} if version else {})
+            found = _version(store, path, {"versionId": version})
             facts |= {f"{path} #{len(order)} {name}": value for name, value in found.items()}
     return facts
 
@@ -75,12 +74,12 @@ def _listed(response, bucket):
     return [one for one in response.tree.children if one.find("Key") and f"/{bucket}/{one.value('Key')}" != HIDDEN]
 
 
-def _entry(node):
-    return [_time(node.value("LastModified")), node.value("ETag") or "", int(node.value("Size") or 0)]
+def _entry(node, unit="milliseconds"):
+    return [_time(node.value("LastModified"), unit), node.value("ETag") or "", int(node.value("Size") or 0)]
 
 
-def _time(text):
-    return datetime.fromisoformat(text).isoformat(timespec="milliseconds")
+def _time(text, unit="milliseconds"):
+    return datetime.fromisoformat(text).isoformat(timespec=unit)
 
 
 def _version(store, path, query):

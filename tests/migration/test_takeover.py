@@ -23,7 +23,7 @@ from tests.probe.servers import TRILITH, trilith
 
 pytestmark = pytest.mark.clients
 
-RELEASES = ("minio-2023.08", "minio-2024.02", "minio-2024.12", "minio")
+RELEASES = ("minio@2023.08", "minio@2024.02", "minio@2024.12", "minio")
 
 
 class Filled(NamedTuple):

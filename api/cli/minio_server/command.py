@@ -129,14 +129,17 @@ def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, st
     return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})
 
 
-def _take_over(*arguments: Any) -> None:
+def _take_over(given: Sequence[Path], paths: Sequence[Path], *arguments: Any) -> None:
     """Run a `Takeover` with these arguments. Exits unless it succeeds."""
     from api.cli.minio_server.takeover.child import forked  # other servers would keep it in memory
 
     def run() -> None:
+        # SQLite reads both at its import. Long listings go to the drive, because a container's /tmp may be read-only.
+        os.environ.setdefault("SQLITE_TMPDIR", str(paths[0]))
+        os.environ.setdefault("TMPDIR", "/tmp" if os.access("/tmp", os.W_OK) else "/dev/shm")  # noqa: S108
         from api.cli.minio_server.takeover.steps import Takeover
 
-        Takeover(*arguments).run()
+        Takeover(given, paths, *arguments).run()
 
     with forked(run) as wait:
         if code := wait():

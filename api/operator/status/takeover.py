@@ -40,11 +40,9 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     elif folders:
         names = ", ".join((MINIO_NAME, *state.first_buckets[:NAMES_MAX]))
         names += " and the folders of the other buckets" * (len(state.first_buckets) > NAMES_MAX)
-        condition = "neither the way back nor the items that were left out" if state.losses else "no way back"
-        report.add(
-            "advice",
-            f"MinIO's files are still in {where}. When you need {condition}, delete {names} there. Keep .trilith",
-        )
+        first = f"read .trilith/{REPORT_FILE}, and " * bool(state.losses or state.notes)
+        advice = f"When you need no way back, {first}delete {names} there. Keep .trilith"
+        report.add("advice", f"MinIO's files are still in {where}. {advice}")
 
 
 def _look(config: Config, state: TakeoverConfig) -> tuple[list[Path], bool]:

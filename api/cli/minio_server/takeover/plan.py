@@ -42,10 +42,12 @@ class Space:
     folders: tuple[Path, ...]
     needed: int
     free: int
+    reserve: int
 
     def __str__(self) -> str:
         names = ", ".join(str(outer_folder(one)) for one in self.folders)
-        return f"{human_bytes(self.needed)} needed and {human_bytes(self.free)} free in {names}"
+        needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
+        return f"{needed} needed and {free} free in {names}, of which {reserve} stay in reserve"
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
@@ -76,13 +78,13 @@ def measure_space(
         is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
         share = 1 / len(folders) if is_on_all else total / max(1, sum(one.total for one in usage.values()))
         reserve = max(limits.disk_reserve_bytes, limits.free_bytes_min, total * limits.free_percent_min / 100)
-        spaces.append(Space(tuple(group), int(len(group) * (share * kept * content + metadata) + reserve), free))
+        spaces.append(Space(tuple(group), int(len(group) * (share * kept * content + metadata)), free, int(reserve)))
     return spaces
 
 
 def require_space(spaces: Sequence[Space]) -> None:
     """Raises Refused (NoRoom)."""
-    if short := [str(one) for one in spaces if one.needed > one.free]:
+    if short := [str(one) for one in spaces if one.needed + one.reserve > one.free]:
         raise Refused(
             "NoRoom",
             f"the copy does not fit beside MinIO's files: {'; '.join(short)}. Nothing was changed. Enlarge the volume, "

@@ -66,6 +66,10 @@ _SSE_S3 = (
 class _Copied(Unavailable):
     """Ends the host on the private ports, as each error of a step does."""
 
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__("TakingOver", "all is copied")
+        self.outcome = outcome
+
 
 @dataclass
 class Takeover:
@@ -137,21 +141,26 @@ class Takeover:
         values = {key: value for key, value in self._settings.items() if key != _AUTO_ENCRYPTION}
         change_settings(load(folders.base / FILE_NAME), values, write=True)
         folders.refresh(trusts_base=True)
-        with suppress(_Copied):
-            run_on_folders(folders, self.options | _PRIVATE_PORTS, [self._copy])
-            sys.exit()
+        outcome = self._run_privately(folders)
         say("checking that MinIO's data has not changed meanwhile")
         self._require_same(fingerprint(Volume(self.given, self.variables)), state)
         if may_have_run(state := replace(state, stamps=self._stamps), self.given):
             raise Refused("MinioChanged", "MinIO still runs on these folders. Stop MinIO, and start Trilith again")
-        self._finish(folders, state, self._outcome)
+        self._finish(folders, state, outcome)
+
+    def _run_privately(self, folders: FolderSet) -> Outcome:
+        try:
+            run_on_folders(folders, self.options | _PRIVATE_PORTS, [self._copy])
+        except _Copied as copied:
+            return copied.outcome
+        sys.exit()  # a signal has stopped the host
 
     def _require_same(self, found: str, state: TakeoverConfig) -> None:
         if found != state.fingerprint:
             raise Refused(
                 "MinioChanged",
-                "MinIO's data has changed since the copy began. Stop MinIO if it runs. Then delete the unfinished "
-                f"copy, to which no client has written, and start again: rm -r {shlex.join(map(str, self.paths))}",
+                "MinIO's data has changed since the copy began. Stop MinIO if it runs. To begin again, move away "
+                f"the unfinished copy, to which no client has written: {shlex.join(map(str, self.paths))}",
             )
 
     def _copy(self, config: Config, endpoints: Endpoints) -> None:
@@ -170,21 +179,19 @@ class Takeover:
         show(f"{plural(found.objects, 'version')}, {human_bytes(found.bytes)}")
         store_targets(self._targets, config, endpoints)
         access, operator = local(config, endpoints.object), local(config, endpoints.operator)
+        record = Path(config.home, _RECORD_NAME)
         with progress(report, Total(found.objects, found.bytes, is_known=True), show, 1.0):
-            self._outcome = import_volume(self._volume, access, operator, Path(config.home, _RECORD_NAME), report)
+            outcome = import_volume(self._volume, access, operator, record, report, found)
         with S3Client(access) as client:
             for bucket in found.buckets:
                 with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
                     _abort_uploads(client, bucket.name)
                     if _AUTO_ENCRYPTION in self._settings:
                         _encrypt_new_objects(client, bucket.name)
-        raise _Copied("TakingOver", "all is copied")
+        raise _Copied(outcome)
 
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
-        for name, reason in self._survey.losses.first.items():
-            if losses.count == len(losses.first):  # otherwise the count may include it
-                losses.add(name, reason)
         if outcome.unverified:
             notes.append(f"MinIO has no checksum by which to verify {plural(outcome.unverified, 'version')}")
         text = _say_all(section("notes:", notes), describe_losses(losses))
@@ -194,7 +201,8 @@ class Takeover:
         names = tuple(name.encode(errors="replace").decode() for name in [*losses.first][:_NAMES_MAX])
         buckets = tuple(one.name for one in self._survey.buckets[: _NAMES_MAX + 1])
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        _record(folders, replace(state, finished=now, losses=losses.count, first_losses=names, first_buckets=buckets))
+        state = replace(state, losses=losses.count, notes=len(notes), first_losses=names, first_buckets=buckets)
+        _record(folders, replace(state, finished=now))
         for one in (one for one in folders.own if not one.problem):
             shutil.rmtree(one.path / _RECORD_NAME, ignore_errors=True)
         say("the takeover is finished; MinIO's files are unchanged, and `trilith status` names them")

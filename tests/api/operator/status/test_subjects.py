@@ -461,7 +461,7 @@ async def the_supervisor_finds_an_empty_mount_point(_patch):
         yield w
 
 
-@breaks("takeover", "left out 2 items: photos/a, ...", "", "advice")
+@breaks("takeover", "left out 2 items: photos/a, ...", None, "advice")
 async def a_takeover_has_left_objects_out(_patch):
     state = TakeoverConfig(fingerprint="", finished="2026-01-01T00:00:00Z", losses=2, first_losses=("photos/a",))
     async with watched() as w:
@@ -517,8 +517,9 @@ async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dat
         await browser.sign_in()
         facts = (await browser.call("GET", "/operator/status")).json
         [finding] = matching(facts)
-        assert f"trilith {command}" in finding["command"]
-        parse_command(finding["command"])
+        if command is not None:
+            assert f"trilith {command}" in finding["command"]
+            parse_command(finding["command"])
         assert (finding["since"] is not None) == is_dated
         assert began_s - 1 <= parse_iso_ms(finding["since"] or finding["seen"]) / 1000 <= time.time() + 1
         assert any(text in line for line in facts["notes" if severity == "advice" else "reasons"])
@@ -526,7 +527,7 @@ async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dat
         code, output = await w.status("--strict")
         assert (code, output.splitlines()[1]) == ((0, "advice:") if severity == "advice" else (8, "problems:"))
         assert text in output
-        assert f"    run    {finding['command']}\n" in output
+        assert command is None or f"    run    {finding['command']}\n" in output
 
         found = await scrape(w.cluster)
         assert value(found, "trilith_findings", subject=subject, severity=severity) >= 1
