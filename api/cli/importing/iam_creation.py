@@ -2,7 +2,7 @@
 
 The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
 just as all buckets in MinIO belong to one account. Each step can be repeated, and keys are created last. A name that
-this cluster uses for another user or policy is left out, because the one would get the rights of the other.
+this cluster uses for another user, group or policy is left out, because its rights would go to the wrong users.
 """
 
 import json
@@ -21,6 +21,7 @@ from api.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 
 _BUILT_IN = "arn:aws:iam::aws:policy/"
+_DENY_ALL = "AWSDenyAll"
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 
@@ -89,10 +90,19 @@ class Creation:
             self.created["users"] += 1
             return True
         keys, has_path = self._keys_of(name), found.value("Path") == path
-        if not (name in keys or keys & self._export.keys.keys()) and (keys or not has_path):
+        is_imported = name in keys or keys & self._export.keys.keys()
+        expected = ["ClusterAdministrator"] if path == OF_ROOT else self._export.user_policies.get(name, ())
+        if not is_imported and (keys or not has_path or self._has_other_policies("User", name, expected)):
             raise Refused("NameTaken", "this cluster has another user of this name")
         self.existing.append(f"user {name}")
         return has_path
+
+    def _has_other_policies(self, kind: str, name: str, expected: Sequence[str]) -> bool:
+        which = {f"{kind}Name": name}
+        attached = xml.required_child(self._call(f"ListAttached{kind}Policies", **which), "AttachedPolicies").children
+        inline = xml.required_child(self._call(f"List{kind}Policies", **which), "PolicyNames").children
+        names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
+        return not names <= {*expected, DISABLED, _DENY_ALL}
 
     def _keys_of(self, user: str) -> set[str]:
         keys = xml.required_child(self._call("ListAccessKeys", UserName=user, MaxItems="1000"), "AccessKeyMetadata")
@@ -110,10 +120,12 @@ class Creation:
         if self._find("Group", name, GroupName=name) is None:
             self._call("CreateGroup", GroupName=name)
             self.created["groups"] += 1
+        elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
+            raise Refused("NameTaken", "this cluster has a group of this name with other policies")
         else:
             self.existing.append(f"group {name}")
         if group.status != "enabled":
-            self._call("AttachGroupPolicy", GroupName=name, PolicyArn=f"{_BUILT_IN}AWSDenyAll")
+            self._call("AttachGroupPolicy", GroupName=name, PolicyArn=_BUILT_IN + _DENY_ALL)
         members = [member for member in group.members or () if member in self._users]
         for member in members:
             add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)

@@ -1,5 +1,6 @@
 """`trilith import minio`: copies the buckets and users in the folders of a stopped MinIO into this cluster."""
 
+import math
 import os
 from itertools import chain, islice
 from pathlib import Path
@@ -16,11 +17,13 @@ from api.cli.importing.report import Report
 from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
 from api.cli.minio_server.ranges import expand_ranges
 from api.cli.options import reaches_cluster
-from api.client.endpoint import find
+from api.cli.output import say
+from api.client.endpoint import Access, find
 from api.client.ports import find_operator
 from api.client.progress import shown
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.text import human_seconds
 
 _FOLDERS_MAX = 4096
 
@@ -61,18 +64,16 @@ def minio(
     volume, buckets = Volume(_expanded(folders), os.environ), tuple(dict.fromkeys(buckets))
     if unknown := {*buckets}.difference(volume.buckets()):
         raise Refused("NoSuchBucket", f"MinIO's folders have no bucket {min(unknown)!r}")
-    access, options = find(directory, endpoint), Options(jobs=jobs, tags=tags)
-    operator = find_operator(directory, operator_endpoint or endpoint)
-    found = survey(volume, buckets, users=False)
-    found.notes += _name_config(volume)
+    options = Options(jobs=jobs, tags=tags)
     if plan:
-        planned = plan_import(source_of(volume), access, buckets, options)
-        _end_with_plan(volume, found, planned, users=not no_users, as_json=as_json)
+        planned = plan_import(source_of(volume), _maybe_find(directory, endpoint), buckets, options)
+        _end_with_plan(volume, survey(volume, buckets, users=False), planned, users=not no_users, as_json=as_json)
         return
-    report = Report()
+    access, operator = find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint)
+    found, report = survey(volume, buckets, users=False), Report()
     with printed_progress(options) as printing:
         outcome = import_surveyed(volume, found, access, operator, printing, report, root=None if no_users else "")
-    report.settings += found.notes
+    report.settings += found.notes + _name_config(volume)
     if survey(volume, buckets, users=False).fingerprint != found.fingerprint:  # a running MinIO holds no lock
         report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
@@ -89,6 +90,17 @@ def _expanded(words: tuple[str, ...]) -> list[Path]:
     return [Path(name).absolute() for name in names]
 
 
+def _maybe_find(directory: str | None, endpoint: str | None) -> Access | None:
+    """The cluster for a plan; None if no option names one and none is found."""
+    try:
+        return find(directory, endpoint)
+    except (Refused, Unavailable):
+        if directory or endpoint:
+            raise
+    say("no running cluster is found, so this plan is for an empty one, and does not check the free space")
+    return None
+
+
 def _name_config(volume: Volume) -> list[str]:
     """The names of what `mc admin config` has set. The values may be secrets."""
     try:
@@ -102,16 +114,18 @@ def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as
     """Print the plan of the buckets, and what only the drives show. Exits with INCOMPLETE for any loss."""
     named = {name for bucket in plan.buckets for name in bucket.damaged.first}
     losses = {what: reason for what, reason in found.losses.first.items() if what not in named}
-    notes, counts = [*found.notes], {}
+    notes, counts = found.notes + _name_config(volume), {}
     if users:
         planned = plan_users(volume, "")
         losses |= planned.losses
         notes += [f"{what}: {reason}" for what, reason in planned.notes.items()]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
-    print_plan(plan, as_json=as_json, more={**counts, "left_out": losses, "notes": notes})
+    seconds = math.ceil(found.seconds * plan.objects / max(1, found.objects))
+    print_plan(plan, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
-        lines += [f"not copied: {note}" for note in notes]
+        lines.append(f"expected time: {human_seconds(seconds)}")
+        lines += [f"note: {note}" for note in notes]
         for line in [*lines, *(f"would fail: {what}: {reason}" for what, reason in losses.items())]:
             click.echo(shown(line))
     if losses or not plan.is_possible:

@@ -3,12 +3,12 @@
 import re
 from collections.abc import Iterator, Mapping
 from email.utils import formatdate
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
 from urllib.parse import unquote
 
 from api.cli.importing.direct import VERIFIED, Answer, DirectClient, refusal
-from api.cli.importing.listing import Version
+from api.cli.importing.listing import Version, tags_text
 from api.cli.importing.minio_drives.frames import Cursor
 from api.cli.importing.minio_drives.objects import Object
 from api.cli.importing.minio_drives.shards import Check
@@ -37,6 +37,7 @@ class DriveClient(DirectClient):
     def __init__(self, volume: Volume) -> None:
         super().__init__()
         self._volume = volume
+        self._buckets = cache(volume.buckets)
         self._versions = lru_cache(maxsize=1)(self._read_versions)
         self._reading = lru_cache(maxsize=1)(self._begin_reading)
         self._settings = lru_cache(maxsize=1)(self._read_settings)
@@ -76,7 +77,8 @@ class DriveClient(DirectClient):
             found = self._volume.object(bucket, key, stored)
             if found is None:
                 return Version(key, stored.id, modified, marker=True)
-            return Version(key, stored.id, modified, found.etag or found.md5(), found.size)
+            etag, locked = found.etag or found.md5(), any("object-lock-" in name for name in stored.metadata)
+            return Version(key, stored.id, modified, etag, found.size, tags=tags_text(found.tags), locked=locked)
         except Corrupt as error:
             return Version(key, stored.id, "", damage=error.message)
 
@@ -86,7 +88,7 @@ class DriveClient(DirectClient):
         return Answer({}, [_TIME_OF_RULES.sub(b"", document)])
 
     def _read_settings(self, bucket: str) -> BucketSettings:
-        if bucket not in self._volume.buckets():
+        if bucket not in self._buckets():
             raise refusal(404, "NoSuchBucket")
         return self._volume.bucket_settings(bucket)
 

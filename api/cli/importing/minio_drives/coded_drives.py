@@ -41,9 +41,9 @@ class CodedDrives:
     def __init__(self, layout: Layout) -> None:
         self._sets = [_Set(folders, layout) for folders in layout.sets]
 
-    def folders(self) -> set[str]:
-        """The names of the folders at the top. Raises Corrupt (Unreadable)."""
-        return {name for one in self._sets for name in one.folders()}
+    def folders(self) -> dict[str, bool]:
+        """The folders at the top; False for a leftover of a deleted bucket. Raises Corrupt (Unreadable)."""
+        return dict(sorted(folder for one in self._sets for folder in one.folders()))  # True in any set wins
 
     def key(self, bucket: str, name: str) -> StoredKey:
         """One key, which has no versions if it does not exist."""
@@ -103,7 +103,7 @@ class _Set:
         """Whether an acknowledged write may be invisible if so many further drives cannot be read."""
         return 2 * (len(self._complete) - faults) < self._size
 
-    def folders(self) -> Iterator[str]:
+    def folders(self) -> Iterator[tuple[str, bool]]:
         listed: dict[Drive, set[str]] = {}
         for drive in self.present:
             with contextlib.suppress(OSError):
@@ -113,8 +113,7 @@ class _Set:
         for name in set[str]().union(*listed.values()):
             lacking = sum(name not in listed[drive] for drive in self._complete if drive in listed)
             is_leftover = self._is_leftover(sum(name in names for names in listed.values()), lacking)
-            if not is_leftover or self.key(f"{SYSTEM}/buckets/{name}/.metadata.bin").versions:
-                yield name
+            yield name, not is_leftover or bool(self.key(f"{SYSTEM}/buckets/{name}/.metadata.bin").versions)
 
     def key(self, path: str) -> StoredKey:
         """The versions in a folder. The key's name is left empty."""
@@ -169,7 +168,7 @@ def _read(drive: Drive, path: str) -> Iterator[tuple[StoredVersion, Shard]]:
         with drive.open(meta := f"{path}/{_META}") as file:
             entries = xl_meta.parse(file)
     except Corrupt as error:
-        raise OSError(0, error.message, file.name) from error
+        raise OSError(0, error.message, drive.folder / path / _META) from error
     except ABSENT:
         with contextlib.suppress(*ABSENT), drive.open(f"{path}/{_OLD_META}") as file:
             raise OSError(0, "it has the format of releases before July 2020", file.name) from None

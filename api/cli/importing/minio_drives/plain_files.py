@@ -57,10 +57,10 @@ class PlainFiles:
     def __init__(self, folder: Path) -> None:
         self._drive = Drive(folder)
 
-    def folders(self) -> set[str]:
-        """The names of the folders at the top. Raises Corrupt (Unreadable)."""
+    def folders(self) -> dict[str, bool]:
+        """The folders at the top, of which none is a leftover. Raises Corrupt (Unreadable)."""
         try:
-            return {entry.name for entry in self._drive.entries("") if not entry.is_file()}
+            return {entry.name: True for entry in self._drive.entries("") if not entry.is_file()}
         except OSError as error:
             raise Corrupt("Unreadable", reason_for(error)) from error
 

@@ -13,7 +13,14 @@ PARTS_MAX = 10_000
 _INTERNAL = "x-minio-internal-"
 _BOOKKEEPING = (
     *("inline-data", "actual-object-size", "erasure-upgraded", "healing", "data-mov", "tagging-timestamp"),
-    *("objectlock-legalhold-timestamp", "objectlock-retention-timestamp", "replica-", "replication-", "tier-"),
+    *(
+        "objectlock-legalhold-timestamp",
+        "objectlock-retention-timestamp",
+        "replica-",
+        "replication-",
+        "tier-",
+        "archive-",
+    ),
 )
 """The beginnings of the internal entries that change nothing for a client. Drives may differ in them."""
 

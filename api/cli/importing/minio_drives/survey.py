@@ -86,6 +86,8 @@ class Survey:
 def survey(volume: Volume, buckets: Sequence[str] = (), *, users: bool = True) -> Survey:
     """Walk `buckets`, by default all. Raises Refused (CannotRead, CannotRecord) and Corrupt (Unreadable)."""
     found = Survey(notes=[*volume.layout.notes])
+    for name in () if buckets else volume.buckets(leftovers=True):
+        found.notes.append(f"{name}: a folder that most drives lack, which MinIO does not serve either")
     for name in buckets or volume.buckets():
         _add_bucket(found, volume, name)
     for path in user_files(volume):

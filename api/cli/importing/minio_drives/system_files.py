@@ -119,7 +119,7 @@ def _unpacked[T](raw: bytes, shape: type[T]) -> T:
 
 def _time_ms(value: object) -> int:
     """A time has 64 bits of Unix seconds and 32 bits of nanoseconds. The result is 0 if the time is unknown."""
-    if not isinstance(value, msgspec.msgpack.Ext) or len(data := value.data) != 12 or any(data[:4]):
+    if not isinstance(value, msgspec.msgpack.Ext) or len(data := bytes(value.data)) != 12 or any(data[:4]):
         return 0
     return int.from_bytes(data[:8]) * 1000 + int.from_bytes(data[8:]) // 1_000_000
 

@@ -55,9 +55,10 @@ class Volume:
         if layout.format == "xl":
             self._require_all_pools()
 
-    def buckets(self) -> list[str]:
-        """The names of the buckets."""
-        return sorted(filter(_BUCKET.fullmatch, self.drives.folders()))
+    def buckets(self, *, leftovers: bool = False) -> list[str]:
+        """The names of the buckets, or of the `leftovers` that deleted buckets have on a few drives."""
+        folders = self.drives.folders()
+        return sorted(name for name, exists in folders.items() if exists != leftovers and _BUCKET.fullmatch(name))
 
     def bucket_settings(self, bucket: str) -> system_files.BucketSettings:
         """The settings of a bucket."""

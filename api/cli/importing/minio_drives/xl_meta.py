@@ -17,6 +17,7 @@ from cluster.limits import MIB
 METADATA_BYTES_MAX = 64 * MIB
 """Without the shards. That is enough for about 150,000 versions of one key."""
 
+VERSIONS_MAX = 200_000
 SET_DRIVES_MAX = 16
 
 _BLOCK_BYTES_MAX = 10 * MIB
@@ -64,7 +65,7 @@ class _Body(msgspec.Struct):
 
 
 class _OldMetadata(msgspec.Struct):
-    bodies: list[_Body] = field(name="Versions")
+    bodies: Annotated[list[_Body], Meta(max_length=VERSIONS_MAX)] = field(name="Versions")
 
 
 _decode_body = msgspec.msgpack.Decoder(_Body).decode
@@ -103,6 +104,8 @@ def _bodies(file: BinaryIO) -> list[_Body]:
     *formats, count = (_number(inner, _INT, range(0x80)) for _ in range(3))
     if max(formats) > _INNER_FORMAT_MAX:
         raise ValueError(f"its versions have the unknown format {formats[0]}.{formats[1]}")
+    if count > VERSIONS_MAX:
+        raise ValueError(f"it has {count} versions; the limit is {VERSIONS_MAX}")
     bodies = []
     for _ in range(count):
         inner.read(_number(inner, _BIN))  # the header only repeats parts of the body
