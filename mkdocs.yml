@@ -41,6 +41,7 @@ nav:
           - python.md
           - migration.md
           - import.md
+          - import-minio.md
       - Control access:
           - policies.md
           - sharing.md
@@ -115,6 +116,7 @@ nav:
       - internals/salvage.md
       - internals/bucket-snapshots.md
       - internals/version-ids.md
+      - internals/minio-format.md
       - internals/garbage-collection.md
       - internals/repair.md
       - internals/packs.md
