@@ -6,9 +6,13 @@ from typing import NamedTuple
 import trio
 from click.testing import CliRunner
 
+from api.cli.importing.minio_drives.client import DriveClient
+from api.cli.importing.minio_drives.survey import survey
+from api.cli.importing.minio_drives.volume import Volume
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from cluster.config import S3Config
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.minio_volumes.volumes import VARIABLES, access_of_keys, shown_version
@@ -42,7 +46,11 @@ class Target(NamedTuple):
 
 async def with_target(test, folder):
     """Call `test` with a `Target`, in a thread."""
-    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+    async with (
+        running_cluster(s3=S3Config(like_minio=True)) as cluster,
+        served(cluster) as access,
+        served(cluster, operator=True) as operator,
+    ):
         await trio.to_thread.run_sync(test, Target(access, operator, str(folder / "state")))
 
 
@@ -51,4 +59,22 @@ def _comparable(shown, expected):
     if shown is None or expected is None:
         return shown
     facts = {name: shown.get(name) for name in {*expected, *(one for one in shown if "-lock-" in one)}}
+    if facts.get("x-amz-meta-town") == "=?UTF-8?B?S8O2bG4=?=":  # as in S3; MinIO sends the bytes themselves
+        facts["x-amz-meta-town"] = "Köln".encode().decode("latin-1")
     return facts | {_KEY_ID: shown.get(_KEY_ID, "").replace("/", ":").rpartition(":")[2]}
+
+
+def assert_readable(drives, facts):
+    """The reader finds exactly the versions in the facts, in their order, and no loss."""
+    client = DriveClient(volume := Volume(drives, VARIABLES))
+    listed = [(bucket, one) for bucket in client.buckets() for one in client.versions(bucket, "")][::-1]
+    listed.sort(key=lambda one: (one[0], one[1].key))
+    for (bucket, version), (*which, shown) in zip(
+        listed, sorted(facts["versions"], key=lambda one: one[:2]), strict=True
+    ):
+        assert [bucket, version.key, version.version_id] == which
+        found = shown_version(client, *which)
+        if version.key == "parts":  # older releases store the checksum of an upload, but their GET does not show it
+            shown.setdefault("x-amz-checksum-crc32", "DImxZA==-2")
+        assert found == shown, (which, found, shown)
+    assert not (losses := survey(volume).losses).count, losses

@@ -7,8 +7,12 @@ from base64 import b64encode
 from dataclasses import replace
 from pathlib import Path
 
+import msgspec
+from xxhash import xxh64_intdigest
+
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
+from chaos.fuzz.minio_drives import unpack_xl_meta
 from cluster.errors import Refused
 
 FOLDER = Path(__file__).parent
@@ -68,8 +72,9 @@ def access_of_keys(access):
     """For each key, the paths that it may get."""
     allowed = {key: [] for key in _KEYS}
     for key in _KEYS:
-        with S3Client(replace(access, access_key=key, secret_key=SECRET)) as client:
-            for path in _PATHS:
+        for path in _PATHS:
+            region = "" if path.startswith("/minio/") else "us-east-1"
+            with S3Client(replace(access, access_key=key, secret_key=SECRET), region=region) as client:
                 try:
                     client.send("GET", path, b"", {}).body()
                     allowed[key].append(path)
@@ -83,3 +88,12 @@ def flip(file, at):
     content = bytearray(file.read_bytes())
     content[at] ^= 1
     file.write_bytes(content)
+
+
+def write_earlier_format(file, minor):
+    """Rewrite an `xl.meta` in a format of 2020 or 2021. Minor 0 has no inline data."""
+    items, inline = unpack_xl_meta(file.read_bytes())
+    raw = msgspec.msgpack.encode({"Versions": items[4::2][::-1]})
+    checksum = b"\xce" + xxh64_intdigest(raw).to_bytes(8)[4:] if minor == 2 else b""
+    framed = b"\1\0%c\0" % minor + msgspec.msgpack.encode(raw) + checksum + inline
+    file.write_bytes(b"XL2 " + (framed if minor else b"1   " + raw))

@@ -3,6 +3,7 @@
 import json
 import zipfile
 from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -10,14 +11,17 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.access.policies.minio import convert_policy
-from api.cli.importing.iam_export import read_export
+from api.access.policies.minio import ADMINISTRATOR, convert_policy, convert_with_administration
+from api.cli.importing.iam_export import Export, ExportedKey, read_export
+from api.cli.importing.iam_plan import UserPlan
 from api.cli.main import main
+from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.minio_volumes.importing import with_target
 
 LISTING = {"Effect": "Allow", "Action": "s3:List*", "Resource": "arn:aws:s3:::*"}
 ASSETS: dict[str, Any] = {
@@ -211,6 +215,53 @@ async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_othe
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
         await trio.to_thread.run_sync(test, access, operator)
+
+
+@pytest.mark.slow
+async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path):
+    assets = {
+        "policies": {"mine": {"Statement": [LISTING | {"Action": "s3:GetObject"}]}},
+        "users": {name: {"secretKey": "the-secret"} for name in ("ann", "bob")},
+        "groups": {"ops": {"members": ["bob"]}},
+        "user_mappings": {"bob": {"policy": "mine"}},
+    }
+
+    def test(target):
+        with S3Client(target.access, service="iam") as client:
+            document = convert_policy({"Statement": LISTING})[0]
+            call_iam(client, "CreatePolicy", PolicyName="mine", PolicyDocument=document)
+            for kind, name in (("User", "ann"), ("Group", "ops")):
+                call_iam(client, f"Create{kind}", **{f"{kind}Name": name})
+                call_iam(client, f"Attach{kind}Policy", **{f"{kind}Name": name}, PolicyArn=ADMINISTRATOR)
+        code, report = target.run("iam", write_export(tmp_path / "x.zip", assets), "--json")
+        assert (code, {*report["left_out"]}) == (8, {"user ann", "group ops", "policy mine", "policy mine of user bob"})
+        assert not allowed(target.access, "bob", "the-secret", "GET", "/")
+
+    await with_target(test, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("root", "fields", "is_loss"),
+    [
+        ("another-root", {}, False),
+        ("", {}, True),
+        ("root", {"expiration": "2001-01-01T00:00:00Z"}, False),
+        ("root", {"expiration": "soon"}, True),
+        ("root", {"claims": {"sa-policy": "embedded-policy"}}, True),
+        ("root", {"claims": {"sessionPolicy": "damaged"}}, True),
+        ("root", {"claims": {"ldapUser": "root"}}, True),
+        ("root", {"session_policy": {"Version": "2012-10-17", "Statement": []}}, True),
+    ],
+)
+def test_a_key_that_is_dead_or_in_doubt_is_left_out(root, fields, is_loss):
+    plan = UserPlan(Export(keys={"app": ExportedKey("root", "the-secret", **fields)}), root, datetime.now(UTC))
+    assert (plan.keys, [*(plan.losses if is_loss else plan.notes)]) == ({}, ["key app"])
+
+
+@pytest.mark.parametrize("denied", [{"Action": "admin:*"}, {"NotAction": "s3:Get*", "Resource": "arn:aws:s3:::*"}])
+def test_a_deny_of_all_administration_covers_all_that_an_administrator_has_here(denied):
+    text, dropped = convert_with_administration({"Statement": {"Effect": "Deny", **denied}})
+    assert (json.loads(text)["Statement"][-1]["Action"], dropped) == (["iam:*", "trilith:*"], ())
 
 
 @pytest.mark.parametrize(
