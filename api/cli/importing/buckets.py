@@ -29,6 +29,7 @@ from cluster.errors import Corrupt, Refused, TrilithError
 WITHOUT_ORIGINALS = "copies get new ids and dates, and send events"
 NEW_IDS = "the ids or dates of versions, which their copies do not have"
 
+_SMALL_BYTES_MAX = 128 * 1024
 _SINGLE_KEYS_MIN = 1000
 """A pass compares this many changed keys one by one, or a tenth of the bucket. For more, a listing is faster."""
 
@@ -106,7 +107,6 @@ class Import:
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
-    prepare_bucket: Callable[[str], None] | None = None
 
     def __post_init__(self) -> None:
         self._settings = Settings(self.source, self.target, self.record)
@@ -152,8 +152,6 @@ class Import:
         if present is None:
             self.record.forget(name)
             self.target.call("PUT", path_of(name)).body()
-        if self.prepare_bucket is not None:
-            self.prepare_bucket(name)
         self.report.failed.extend(inventory.damaged)
         kept = self._settings.versioning_to_keep(name, state, present or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
@@ -234,7 +232,9 @@ class Import:
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)
                 is_changed = True
-                self.workers.submit(partial(copier().copy, key, there, here))
+                is_large = any(version.size > _SMALL_BYTES_MAX for version in difference.missing)
+                submit = self.workers.submit_large if is_large else self.workers.submit
+                submit(partial(copier().copy, key, there, here))
             elif difference.stale:
                 self._unsettle(name, key)
         self.workers.wait()

@@ -16,6 +16,7 @@ from api.cli.importing.settings import Settings, unsupported, versioning
 from api.cli.importing.source import Source
 from api.cli.importing.source_settings import read_settings
 from api.cli.importing.tally import Tally
+from api.cli.importing.target import TargetClient
 from api.cli.importing.workers import Workers
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
@@ -37,21 +38,20 @@ _UNKNOWN_ROOM = (
 class Options:
     """How to import.
 
-    `jobs` objects are copied at the same time. `Import` explains `deletes`, `tags` and `opaque_etags`. `record` is a
-    folder for the record, instead of the user's state folder. `progress` gets a line every `progress_s` seconds.
-    `prepare_bucket` is called in each pass, after a bucket exists and before its objects are copied. `follows` implies
-    `deletes`, and allows passes over single keys.
+    `jobs` objects are copied at the same time, or `small_jobs` small objects, which then share the syncs of the
+    metadata. `Import` explains `tags` and `opaque_etags`. `follows` deletes what the source deletes, and allows
+    passes over single keys. `record` is a folder for the record, instead of the user's state folder. `progress` gets a
+    line every `progress_s` seconds.
     """
 
     jobs: int = JOBS_DEFAULT
+    small_jobs: int = 0
     follows: bool = False
-    deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
-    prepare_bucket: Callable[[str], None] | None = None
 
 
 _DEFAULTS = Options()
@@ -143,7 +143,9 @@ def opened_import(
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
         record = stack.enter_context(Record(source.name, access.endpoint, options.record))
         names = _names(reader, buckets)
-        workers = Workers(options.jobs, source.connect, lambda: S3Client(access))
+        workers = Workers(
+            max(options.jobs, options.small_jobs), source.connect, lambda: TargetClient(access), options.jobs
+        )
         stack.callback(workers.close)
         if options.progress is not None:
             stack.enter_context(progress(report, _total(source, names, plan), options.progress, options.progress_s))
@@ -154,10 +156,9 @@ def opened_import(
             record,
             report,
             tally=stack.enter_context(Tally()) if options.follows else None,
-            deletes=options.deletes or options.follows,
+            deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
-            prepare_bucket=options.prepare_bucket,
         )
 
 

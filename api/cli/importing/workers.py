@@ -17,7 +17,11 @@ class Workers:
     """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no further
     job runs until `reset` is called."""
 
-    def __init__(self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client]) -> None:
+    def __init__(
+        self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client], large_count: int = 0
+    ) -> None:
+        """At most `large_count` of the threads, if that is given, run large jobs at the same time."""
+        self._large = threading.Semaphore(large_count or count)
         self._jobs: queue.Queue[Job | None] = queue.Queue(count * _WAITING_PER_THREAD)
         self._error: Exception | None = None
         self._count = count
@@ -29,6 +33,16 @@ class Workers:
         """Add a job, and wait while the queue is full. Raises the error of an earlier job."""
         self._check()
         self._jobs.put(job)
+
+    def submit_large(self, job: Job) -> None:
+        """As `submit`, for a job that needs large buffers here and in the cluster."""
+
+        def limited(stores: Stores) -> None:
+            with self._large:
+                if self._error is None:
+                    job(stores)
+
+        self.submit(limited)
 
     def wait(self) -> None:
         """Wait until all jobs are done. If a job has failed, raises its error."""
@@ -42,6 +56,7 @@ class Workers:
 
     def close(self) -> None:
         """Drop the waiting jobs. Each thread closes its clients and ends after its current job."""
+        self._error = InterruptedError()
         with contextlib.suppress(queue.Empty):
             while True:
                 self._jobs.get_nowait()

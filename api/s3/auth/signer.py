@@ -9,10 +9,20 @@ from typing import Protocol
 from urllib.parse import quote, urlencode
 
 from api.s3.auth.canonical_request import canonical_headers, canonical_queries
-from api.s3.auth.signing_key import ALGORITHM, Scope, format_timestamp, signature, signing_key, string_to_sign
+from api.s3.auth.signing_key import (
+    ALGORITHM,
+    Scope,
+    SigningKeys,
+    format_timestamp,
+    signature,
+    signing_key,
+    string_to_sign,
+)
 
 DEFAULT_REGION = "us-east-1"
 """Trilith accepts a signature for any region."""
+
+_keys = SigningKeys(8)
 
 
 class Key(Protocol):
@@ -72,4 +82,6 @@ def _sign(
     names = sorted(headers)
     lines = (method, path, canonical_queries(query.encode())[0], canonical_headers(headers, names), ";".join(names))
     request = "\n".join((*lines, payload_hash))
-    return signature(signing_key(key.secret_key, scope), string_to_sign(timestamp, scope, request))
+    if (day_key := _keys.cached(key.secret_key, scope)) is None:
+        _keys.keep(key.secret_key, scope, day_key := signing_key(key.secret_key, scope))
+    return signature(day_key, string_to_sign(timestamp, scope, request))

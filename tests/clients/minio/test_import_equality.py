@@ -7,6 +7,7 @@ import pytest
 from api.cli.importing.inventory import Inventory
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from api.s3.formats.locks import BYPASS
 from tests.api.s3.example_requests import HOLD, RETENTION
 from tests.clients.environments import program
 from tests.migration.facts import differences, read_facts
@@ -45,12 +46,17 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
         found = run_import(cluster, "s3", old.url, exit_code=8)
         assert (set(found["errors"]), found["equal"]) == ({"locked/free", "plain/a0"}, found["at_source"] - 2)
 
+        retention = old.must("GET", "/locked/GOVERNANCE", {"retention": ""}).body
+        old.must("PUT", "/locked/GOVERNANCE", {"retention": ""}, "<Retention/>", {BYPASS: "true"})
+        assert "locked/GOVERNANCE" in run_import(cluster, "s3", old.url, "locked", exit_code=8)["errors"]
+        old.must("PUT", "/locked/GOVERNANCE", {"retention": ""}, retention)
+
         with following(cluster, old.url, tmp_path) as await_equal:
             await_equal()
             for path in (HIDDEN, "/plain/ü +%2F", "/versions/same", "/suspended/null-first", "/locked/later"):
                 put(old, path, b"changed")
             put(old, "/secret/folder/", headers={"x-amz-meta-again": "yes"})
-            for path in ("/plain/a-b", "/versions/revived", "/suspended/null-between"):
+            for path in ("/plain/a-b", "/suspended/revived", "/suspended/null-between"):
                 old.must("DELETE", path)
             old.must("DELETE", "/versions/null-first", {"versionId": "null"})
             old.must("POST", "/plain", {"delete": ""}, "<Delete><Object><Key>folder/</Key></Object></Delete>")
@@ -63,9 +69,9 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
             assert "listing all buckets again" not in await_equal()
             assert_equal()
 
-            old.must("DELETE", "/plain/sizes", headers={"x-minio-force-delete": "true"})
+            old.must("DELETE", "/plain/a", headers={"x-minio-force-delete": "true"})
             assert "forced deletion" in await_equal()
-            assert new.send("GET", "/plain/sizes/1").status == 404
+            assert new.send("GET", "/plain/a/b/c/d").status == 404
 
             first.close()
             with minio() as elsewhere:

@@ -24,7 +24,7 @@ from tests.migration.importing import TRILITH, following
 from tests.migration.stores import ROOT, VARIABLES, Service
 from tests.seeded import random_bytes
 
-pytestmark = [pytest.mark.clients, pytest.mark.timeout(4 * 3600)]
+pytestmark = pytest.mark.clients
 
 COUNTS = {
     "put-small": int(os.environ.get("TRILITH_SMALL_OBJECTS", "1000")),

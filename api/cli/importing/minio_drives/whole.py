@@ -9,7 +9,7 @@ from api.cli.importing.minio_drives.survey import Survey, survey
 from api.cli.importing.minio_drives.users import plan_users
 from api.cli.importing.minio_drives.volume import Volume
 from api.cli.importing.report import Names, Report
-from api.cli.importing.run import BucketPlan, Options, Plan, run_import
+from api.cli.importing.run import JOBS_MAX, BucketPlan, Options, Plan, run_import
 from api.client.endpoint import Access
 from api.client.http import Client
 from cluster.errors import Refused, suppress_refused
@@ -30,7 +30,8 @@ def import_volume(
 ) -> Outcome:
     """Import everything into a cluster that has MinIO's root key. `found` saves a walk. Raises as `import_surveyed`."""
     found = found or survey(volume, users=False)
-    return import_surveyed(volume, found, access, operator, Options(record=record), report, root=access.access_key)
+    options = Options(record=record, small_jobs=JOBS_MAX)
+    return import_surveyed(volume, found, access, operator, options, report, root=access.access_key)
 
 
 def import_surveyed(

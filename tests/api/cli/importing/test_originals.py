@@ -14,6 +14,7 @@ from api.cli.importing.room import Sizes, disk_bytes
 from api.cli.importing.run import Options, plan_import, run_import
 from api.cli.importing.settings import set_versioning
 from api.cli.importing.source import Source
+from api.cli.importing.target import TargetClient
 from api.cli.importing.transfer import Transfer
 from api.client.s3 import S3Client
 from api.s3.formats.originals import QUIET
@@ -70,7 +71,7 @@ def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_
     set_versioning(old, "box", "Suspended")
     old.headers("DELETE", "/box/a")
     old.headers("DELETE", "/box/b", query={"tagging": ""})
-    assert_equal(old, new, run(deletes=True))
+    assert_equal(old, new, run(follows=True))
 
 
 @pytest.mark.exhaustive
@@ -168,9 +169,26 @@ def test_the_space_counts_replicas_and_parity():
 
 
 async def test_an_object_that_is_too_large_for_one_request_is_verified_and_keeps_its_etag(monkeypatch):
-    monkeypatch.setattr("api.cli.importing.transfer.SINGLE_BYTES_MAX", 2)
-    monkeypatch.setattr("api.cli.importing.transfer.LARGE_PART_BYTES", 2)
+    monkeypatch.setattr("api.cli.importing.transfer.SINGLE_BYTES_MAX", 4000)
+    monkeypatch.setattr("api.cli.importing.transfer.LARGE_PART_BYTES", 4000)
+    body = b"123" * 2000
     async with running_cluster() as cluster, served(cluster) as target:
-        with odd_source({"bad": Stored(b"124", md5(b"123")), "good": Stored(b"123", md5(b"123"))}) as source:
+        with odd_source({"bad": Stored(body[::-1], md5(body)), "good": Stored(body, md5(body))}) as source:
             report = await in_thread(imported, source, target)
     assert (report.copied, report.read_twice, report.not_copied, list(report.failed.first)) == (1, 0, [], ["box/bad"])
+
+
+async def test_a_small_put_whose_response_is_lost_has_one_effect(monkeypatch):
+    def lost(*arguments, plain=TargetClient._put):
+        assert plain(*arguments).headers["ETag"] == f'"{md5(b"1")}"'
+        raise ConnectionResetError
+
+    def test(client):
+        set_versioning(client, "default", "Enabled")
+        put(client, "default", "a", b"1", if_none_match="*")
+        assert len(versions_of(client, "default", "a")) == 1
+
+    monkeypatch.setattr(TargetClient, "_put", lost)
+    async with running_cluster() as cluster, served(cluster) as target:
+        with TargetClient(target) as client:
+            await in_thread(test, client)
