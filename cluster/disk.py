@@ -2,7 +2,7 @@
 
 `Disk` is the one place to inject faults. The journal and the chunk store reach their files only through `Disk`. Tests
 substitute a subclass that fails, records calls, or loses unsynced data at a simulated power cut. All other code uses
-the functions of this module. Methods and functions raise OSError.
+the functions of this module, and the linter refuses a sync elsewhere. Methods and functions raise OSError.
 
 Source: man 2 fallocate, fdatasync, flock, preadv2, rename, sync_file_range.
 """
@@ -14,6 +14,7 @@ import stat
 import sys
 from collections.abc import Buffer, Sequence
 from pathlib import Path
+from typing import IO
 
 from cluster.errors import Refused
 from cluster.limits import MIB
@@ -251,10 +252,20 @@ def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
     new = file.with_name(f"{file.name}.new")
     with open(new, "wb", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
         opened.write(content)
-        opened.flush()
-        os.fsync(opened.fileno())
+        sync_file(opened)
     new.replace(file)
     sync_directory(file.parent)
+
+
+def sync_file(file: IO[bytes] | int) -> None:
+    """Make the content of an open file durable, including what Python has buffered. Its name needs `sync_directory`.
+
+    After a failure the content must be written again, because a second sync succeeds without storing it.
+    """
+    if not isinstance(file, int):
+        file.flush()
+        file = file.fileno()
+    os.fsync(file)
 
 
 def sync_directory(directory: Path) -> None:

@@ -14,7 +14,7 @@ from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.client.s3_writes import md5_header
 from api.http.timestamps import parse_iso_ms
-from cluster.disk import sync_directory
+from cluster.disk import sync_directory, sync_file
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 
@@ -72,8 +72,7 @@ class FolderStore(Store):
         try:
             with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
                 opened.writelines(pieces)
-                opened.flush()
-                os.fsync(opened.fileno())
+                sync_file(opened)
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the cache is for the cluster
             draft.replace(file)
         except OSError as error:  # the error of a write names no file

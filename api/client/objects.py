@@ -21,6 +21,7 @@ from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import Meter
 from api.http.content_check import CHECK_CONTENT
+from cluster.disk import sync_file
 from cluster.errors import Corrupt, Refused, Unavailable
 
 
@@ -109,7 +110,7 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
             opened.flush()
             if sys.platform != "win32" and file.exists():
                 os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
-            os.fsync(opened.fileno())
+            sync_file(opened)
         os.replace(temporary, file)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):

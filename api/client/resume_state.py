@@ -16,7 +16,7 @@ from typing import Annotated
 import msgspec
 
 from api.client.names import Name
-from cluster.disk import lock_file
+from cluster.disk import lock_file, sync_file
 from cluster.errors import UNDECODABLE, Refused
 
 _BYTES_MAX = 1 << 20
@@ -56,7 +56,7 @@ class ResumeFile:
         self.clear()
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         os.write(self._descriptor, msgspec.json.encode(state))
-        os.fsync(self._descriptor)
+        sync_file(self._descriptor)
 
     def clear(self) -> None:
         """Remove the state."""

@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO
 
-from cluster.disk import is_read_only, sync_directory
+from cluster.disk import is_read_only, sync_directory, sync_file
 from cluster.errors import Refused
 from cluster.linux import libc
 from cluster.local.accounts import account_of, chown_hint, name_of, was_root
@@ -116,8 +116,7 @@ def deliver(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> No
     with as_caller(), _opened(file.parent, new_mode=0o700 if makes_folder else 0) as folder:
         with tempfile.NamedTemporaryFile(dir=folder, prefix=f"{file.name}.", delete_on_close=False) as draft:
             shutil.copyfileobj(content, draft)
-            draft.flush()
-            os.fsync(draft.fileno())
+            sync_file(draft)
             os.replace(draft.name, folder / file.name)
         sync_directory(folder)
 

@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
+from cluster.disk import sync_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
 from metaraft.journal.records import HEADER_BYTES, decode_header
@@ -178,10 +179,10 @@ def finish(file: Path, snapshot: SnapshotInfo, version: str) -> Manifest:
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
         raise _damaged(file, f"it ends at entry {found.index} of term {found.term}, not at {snapshot.index}")
     manifest = msgspec.structs.replace(found, blake3=snapshot.blake3)
-    with file.open("r+b", buffering=0) as target:
+    with file.open("r+b") as target:
         target.seek(snapshot.size)
         target.write(encode_footer(manifest))
-        os.fsync(target.fileno())
+        sync_file(target)
         os.posix_fadvise(target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the next read comes from the disk
     return manifest
 

@@ -10,7 +10,6 @@
 """
 
 import contextlib
-import os
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from cluster.config import PLAN_SUFFIX, Config, MemberConfig
-from cluster.disk import sync_directory, write_file
+from cluster.disk import sync_directory, sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.linux import fcntl
 
@@ -95,8 +94,7 @@ def note_made(config: Config, node: MemberConfig, incarnation: str) -> None:
     file = _beside(config, node, MADE_SUFFIX)
     with file.open("ab") as written:
         written.write(f"\n{incarnation}\n".encode())  # the first newline ends a torn earlier line
-        written.flush()
-        os.fsync(written.fileno())
+        sync_file(written)
     sync_directory(file.parent)
 
 

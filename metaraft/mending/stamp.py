@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
-from cluster.disk import write_file
+from cluster.disk import sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 from metaraft.protocol.messages import Mended
@@ -71,7 +71,7 @@ def write_stamp(folder: Path, stamp: Stamp) -> None:
     except OSError:  # a full drive still has the block of the old file
         with (folder / FILE).open("r+b", buffering=0) as file:
             file.truncate(file.write(content))
-            os.fsync(file.fileno())
+            sync_file(file)
 
 
 def inode_of(file: Path) -> str:

@@ -22,7 +22,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig
-from cluster.disk import FULL, lock_file
+from cluster.disk import FULL, lock_file, sync_file
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.linux import fcntl
 from cluster.log import get_logger
@@ -91,7 +91,7 @@ def note_start(folder: Path) -> Mended | None:
 def note_stop(folder: Path, *, last_index: int, applied: int, used_bytes: int) -> None:
     """Record a clean stop, once the files are closed. The journal has synced the entry `last_index`."""
     with suppress(OSError), (file := database_of(folder)).open("rb") as opened:
-        os.fdatasync(opened.fileno())
+        sync_file(opened)
         stop = Stop(last_index, applied, used_bytes, int(file.stat().st_mtime), digest_of(file, used_bytes))
         write_stamp(folder, replace(read_stamp(folder), stop=stop, restarts_s=()))
 

@@ -14,7 +14,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from cluster.disk import Disk, sync_directory, write_file
+from cluster.disk import Disk, sync_directory, sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.mirror_folders import MirrorFolder
@@ -100,7 +100,7 @@ def read_stored(folder: MirrorFolder) -> Stored:
         raise Corrupt("MirrorDamaged", notes.damage)
     path, offset = Mirror.of(folder).log_place()
     with path.open("rb") as file:
-        os.fdatasync(file.fileno())  # a killed member has left its last write in the cache
+        sync_file(file)  # a killed member has left its last write in the cache
         Disk().drop_cache(file.fileno())  # a failed sync has left pages there that the drive lacks
     header, last = Mirror.of(folder).end()
     return Stored(header, End(last.end, last.index, last.term), notes, read_manifest(folder.path / BASE).size, offset)
@@ -226,4 +226,4 @@ def _move_base(source: Path, target: Path) -> None:
 def _cut(path: Path, size: int) -> None:
     with path.open("r+b") as file:
         file.truncate(size)
-        os.fsync(file.fileno())
+        sync_file(file)

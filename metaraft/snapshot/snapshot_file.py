@@ -26,7 +26,7 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from cluster.disk import free_bytes, sync_directory
+from cluster.disk import free_bytes, sync_directory, sync_file
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
 from cluster.linux import fcntl
@@ -178,10 +178,10 @@ class FileSink:
             view = view[written:]
             self.size += written
         if self.size - self._synced >= SYNC_BYTES:
-            self.sync(os.fdatasync)
+            self.sync()
 
-    def sync(self, sync: Callable[[int], None] = os.fsync) -> None:
-        sync(self._descriptor)
+    def sync(self) -> None:
+        sync_file(self._descriptor)
         if not self._stays_cached:
             os.posix_fadvise(self._descriptor, self._synced, self.size - self._synced, os.POSIX_FADV_DONTNEED)
         self._synced = self.size
