@@ -116,9 +116,11 @@ class Packs:
         list is good, and gets a new record if the disk takes one. Raises Unavailable (Loading, Overloaded)."""
         while found := self._read(name, direct=True):
             is_good = is_intact(*found)
-            if not is_good and mend and (content := valid_content(*found[1:])):
+            # After a passing read error, the pack's log marks an intact record as corrupt for good.
+            needs_record = name in self.table.corrupt if is_good else mend
+            if needs_record and (content := valid_content(*found[1:])):
+                self.folder.health.errors += not is_good
                 is_good = True
-                self.folder.health.errors += 1
                 with suppress(Unavailable):
                     self.append([Chunk(name, *content)])
                     self.folder.write_marks()
