@@ -99,7 +99,7 @@ class Verifier:
 
     async def _scrub_forever(self) -> None:
         self.scrub = scrub = await self._threads.read(Scrub, self._store, self._verify, self._directory, self._scrub_s)
-        wait_s = IDLE_S
+        wait_s = min(IDLE_S, self._scrub_s / 4)
         while True:
             await trio.sleep(wait_s)
             try:

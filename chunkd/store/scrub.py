@@ -108,7 +108,7 @@ class Scrub:
             return gather_s
         while pace.late_s >= 0:
             if not self._names and not self._read_page():
-                return IDLE_S
+                return min(IDLE_S, self._interval_s / 4)
             self._verify_next()
             pace.note_verified(1)
             if self._clock() >= began + TURN_S:
