@@ -116,6 +116,7 @@ class PackWriter:
         records: list[Record] = []
         parts: list[Bytes] = []
         end = pack.size
+        assert end % PAGE_BYTES == 0, "a write never touches a page with acknowledged records"
         for chunk in chunks:
             records.append(record := Record(pack.id.number, end, len(chunk.data), chunk.name))
             parts += encode_head(pack.id, record, pack.size) + chunk.hashes, chunk.data

@@ -403,6 +403,7 @@ class ReadyLoop:
         return True
 
     def _after_sync(self, ready: Ready) -> None:
+        assert not (ready.sync and self._journal.dirty), "votes and responses wait for the sync"
         for slot, message in ready.messages:
             self._send(slot, message)
         self.applier.commit_to(ready.status.commit)
@@ -442,6 +443,8 @@ class ReadyLoop:
     def _note(self, before: CoreStatus, ready: Ready) -> None:
         """Act on the decisions of the step, before anything is awaited."""
         status = ready.status
+        assert status.term >= before.term, "a term never decreases"
+        assert before.commit <= status.commit <= status.last_index, "a committed entry stays in the log"
         if (before.state, before.term, before.leader) != (status.state, status.term, status.leader):
             _log.info("role_changed", role=status.state, term=status.term, leader=status.leader, commit=status.commit)
             self._answered.set()
