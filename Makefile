@@ -7,7 +7,7 @@ BIN := $(VENV)/bin
 WORKERS ?= 2
 PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --durations=10 $(ARGS)
 # What `make test-full` runs. tests/parts.py assigns the tests to the parts.
-PARTS ?= cluster nodes exhaustive models faults long clients tools deploy versions
+PARTS ?= simulated cluster nodes exhaustive models faults long clients tools deploy versions
 INSTALLED := $(VENV)/installed
 TOOLS := $(VENV)/installed-tools
 DIR ?= ./data

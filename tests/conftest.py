@@ -27,11 +27,7 @@ import cluster.log  # noqa: F401 - sends the log to standard error, before `log_
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
 from tests.clients.environments import PROGRAMS
 from tests.folders import wait_removed
-from tests.parts import FAULTS, GATE, IN_PROCESS, PARTS, runs_in
-
-SIM_SEED = "TRILITH_SIM_SEED"
-"""Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
-and 1 everywhere else."""
+from tests.parts import FAULTS, GATE, IN_PROCESS, PARTS, SIM_SEED, runs_in
 
 MEMORY = "/dev/shm"
 MEMORY_FREE_MIN = 4 << 30
@@ -47,7 +43,7 @@ _LONGEST = (
     "tests/test_public_interface.py",
 )
 
-pytest_plugins = ["tests.libraries", "tests.ports", "tests.results", "tests.samples", "tests.steady"]
+pytest_plugins = ["tests.libraries", "tests.ports", "tests.results", "tests.samples", "tests.simulated", "tests.steady"]
 
 
 class _ByFile(LoadScopeScheduling):

@@ -8,7 +8,24 @@ IN_PROCESS = ("quick", "slow")
 GATE = (*IN_PROCESS, "guarantees")
 """The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
 
-PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools", "deploy", "versions")
+PARTS = (
+    *GATE,
+    "simulated",
+    "cluster",
+    "nodes",
+    "exhaustive",
+    "models",
+    "faults",
+    "long",
+    "clients",
+    "tools",
+    "deploy",
+    "versions",
+)
+
+SIM_SEED = "TRILITH_SIM_SEED"
+"""Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
+and 1 everywhere else."""
 
 FAULTS = "tests/probe/test_chaos.py"
 
@@ -18,6 +35,8 @@ _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_
 def part_of(test_id, markers):
     if test_id.startswith("tests/deploy/"):
         return "deploy"
+    if "simulated" in markers:
+        return "simulated"
     if "guarantee" in markers and "[complete" not in test_id:  # for clients, the gate has only the degraded cluster
         return "guarantees"
     if test_id.startswith("tests/probe/test_library_versions.py"):

@@ -1,10 +1,12 @@
 """Full backups under the faults. A run may fail, or name chunks that it could not read. At the end each run that has
 succeeded must be whole, and a last run must succeed."""
 
+from pathlib import Path
+
 import trio
 
 from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.site import ClientSite
 
 PAUSE_S = 15.0
 """The time between two runs (chosen: longer than garbage needs to be deleted)."""
@@ -13,21 +15,21 @@ KEEP = 3
 
 
 class Backups:
-    """The backups of one site, in a folder beside it."""
+    """The backups of one site, in a folder."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClientSite, folder: Path) -> None:
         self._site = site
-        self._place = (str(site.roles.folder.parent / "backup"), "--dir", str(site.roles.folder))
+        self._place = (str(folder), "--dir", str(site.directory))
         self._whole: list[str] = []
 
-    async def run(self) -> None:
+    async def run(self, pause_s: float = PAUSE_S) -> None:
         """Make backups until cancelled. A run is completed first, because a killed one would hold garbage."""
         while True:
             failure = None
             with trio.move_on_after(RECOVERED_S_MAX, shield=True):
                 failure = await self._add("--keep", str(KEEP))
-            self._site.context.run.count("backups" if failure == "" else "failed backups")
-            await trio.sleep(PAUSE_S)
+            self._site.count("backups" if failure == "" else "failed backups")
+            await trio.sleep(pause_s)
 
     async def check(self) -> None:
         """Verify every byte of the runs that are kept, before a last run could send what they lack."""
@@ -51,6 +53,6 @@ class Backups:
 
     async def _verify(self, *options: str) -> None:
         code, output = await self._site.run_command("backup", "verify", *self._place, "--read", *options)
-        self._site.context.run.count("verified backups")
+        self._site.count("verified backups")
         if code:
             self._site.violation(f"a backup that has succeeded is not whole: {output.decode()}")

@@ -26,10 +26,10 @@ _RETRY_S = 0.2
 
 
 class NotifiedObjects:
-    """The objects of one cluster. The webhook rejects the share `rejected` of all requests."""
+    """The objects of one cluster. The webhook listens on `host`, and rejects the share `rejected` of all requests."""
 
-    def __init__(self, access: Access, seed: int, rejected: float = 0.01) -> None:
-        self.webhook = Webhook(self._respond)
+    def __init__(self, access: Access, seed: int, rejected: float = 0.01, host: str = "127.0.0.1") -> None:
+        self.webhook = Webhook(self._respond, host)
         self.acknowledged = 0
         self._access = access
         self._random = Random(seed)

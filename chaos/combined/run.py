@@ -107,7 +107,7 @@ async def run(
         large = CodedObjects(site), RewrittenObjects(site), CompressedObjects(site)
         for bucket in large:
             await bucket.store()
-        bank, backups = await _open_bank(site), Backups(site)
+        bank, backups = await _open_bank(site), Backups(site, site.directory.parent / "backup")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             notified = NotifiedObjects(site.roles.access(), context.run.seed)

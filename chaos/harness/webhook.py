@@ -1,4 +1,4 @@
-"""A webhook on loopback that needs little CPU, and that can be down or refuse events."""
+"""A webhook that needs little CPU, and that can be down or refuse events."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -28,7 +28,8 @@ class Posted:
 class Webhook:
     """Responds with the status that `respond` returns for a request. While `is_down`, it breaks each connection."""
 
-    def __init__(self, respond: Callable[[Posted], int]) -> None:
+    def __init__(self, respond: Callable[[Posted], int], host: str = "127.0.0.1") -> None:
+        self._host = host
         self.respond = respond
         self.is_down = False
         self.connections = 0
@@ -36,8 +37,8 @@ class Webhook:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve at a free port until cancelled. Started when `url` is set."""
-        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        self.url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}/events"
+        listeners = await trio.open_tcp_listeners(0, host=self._host)
+        self.url = f"http://{self._host}:{listeners[0].socket.getsockname()[1]}/events"
         task_status.started()
         await trio.serve_listeners(self._serve, listeners)
 

@@ -22,12 +22,12 @@ LAYOUTS = ONE_FOLDER, FOUR_DRIVES, THREE_HOSTS = "one-folder", "four-drives", "t
 FAULTS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("kill", "pause", "restart", "power-cut", "wrong-clock", "late-deletion"), LAYOUTS),
     **dict.fromkeys(("failed-sync", "full-drive", "frozen-drive", "cut-first-start", "cut-after-removal"), LAYOUTS),
-    **dict.fromkeys(("cut-after-vote", "flipped-bits", "emptied"), (FOUR_DRIVES, THREE_HOSTS)),
+    **dict.fromkeys(("cut-after-vote", "flipped-bits", "failed-reads", "emptied"), (FOUR_DRIVES, THREE_HOSTS)),
     **dict.fromkeys(("blackout", "cut-links", "slow-links"), (THREE_HOSTS,)),
 }
 FEATURES: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("large", "shared", "encrypted", "expiring", "locked"), LAYOUTS),
-    **dict.fromkeys(("watched", "reported", "replicated", "imported"), LAYOUTS),
+    **dict.fromkeys(("watched", "reported", "replicated", "imported", "notified", "transfers", "backed-up"), LAYOUTS),
     **dict.fromkeys(("coded", "compressed", "rewritten"), (FOUR_DRIVES,)),
 }
 DISASTERS: dict[str, tuple[str, ...]] = {
@@ -52,7 +52,10 @@ class Plan(NamedTuple):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A seed to run. `trace` prints its transcript on standard error, and `coverage` records the lines that run."""
+    """A seed to run. `trace` prints its transcript on standard error, and `coverage` records the lines that run.
+
+    A `scenario` takes the place of the seed's plan. It has the name of a function, as MODULE:NAME, and its arguments.
+    """
 
     seed: int
     seconds: float = FAULTS_S
@@ -60,6 +63,7 @@ class Request(msgspec.Struct, frozen=True):
     mutant: str = ""
     trace: bool = False
     coverage: bool = False
+    scenario: tuple[str, ...] = ()
 
     def plan(self) -> Plan:
         """The seed chooses a layout that fits the `choices`. It also chooses all else, unless the `choices` name more
@@ -114,7 +118,7 @@ class Result(msgspec.Struct, frozen=True):
 
 
 def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Request, Result]]:
-    """Run seeds in so many processes, and yield each when it has ended."""
+    """Run seeds in `jobs` processes. Yields each request with its result, as soon as its seed has ended."""
     command = [sys.executable, "-P", "-m", "chaos.sim.whole"]
     environment = {**os.environ, "PYTHONHASHSEED": "0", "TZ": "UTC"}
     waiting = iter(requests)

@@ -17,7 +17,7 @@ from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 SIZES = (5_000, 300_000, 9_000_000, 20_000_000)
 DAEMONS = tuple(f"chunk-{number}" for number in (1, 2, 3, 4))

@@ -1,4 +1,7 @@
-"""Fault injection on real processes: paused processes, bad networks, wrong clocks. The long tests have more faults."""
+"""Fault injection on real processes: paused processes, bad networks, wrong clocks.
+
+The long tests try each target of these commands. The search through many faults is the job of `trilith chaos whole`.
+"""
 
 from pathlib import Path
 from random import Random
@@ -61,21 +64,21 @@ async def test_a_wrong_clock_affects_only_timestamps(folder: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("target", kills.TARGETS)
-async def test_twenty_kills_under_load_lose_nothing(folder: Path, target: str) -> None:
-    check(await kills.run(folder, target, Extent(20), seed=seed(), say=ignore), 20)
+async def test_kills_under_load_lose_nothing(folder: Path, target: str) -> None:
+    check(await kills.run(folder, target, Extent(4), seed=seed(), say=ignore), 4)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("target", pauses.TARGETS)
 async def test_long_pauses_of_processes_lose_nothing(folder: Path, target: str) -> None:
-    check(await pauses.run(folder, target, Extent(6), seconds=(1, 5, 30), seed=seed(), say=ignore), 6)
+    check(await pauses.run(folder, target, Extent(3), seconds=(1, 5, 30), seed=seed(), say=ignore), 3)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("target", partitions.TARGETS)
 async def test_bad_networks_lose_nothing(folder: Path, target: str) -> None:
-    run = await partitions.run(folder, target, Extent(12), seconds=(2, 8), seed=seed(), say=ignore)
-    check(run, 12)
+    run = await partitions.run(folder, target, Extent(4), seconds=(2, 8), seed=seed(), say=ignore)
+    check(run, 4)
 
 
 @pytest.mark.long

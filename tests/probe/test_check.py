@@ -133,6 +133,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         roles.wait_cluster_ready()  # its state is `ok`
 
 
+@pytest.mark.simulated
 def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
     with running(folder) as roles:
         http, randoms = Http(roles.access()), [Random(seed) for seed in range(4)]

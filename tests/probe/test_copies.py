@@ -16,7 +16,7 @@ from tests.probe.conftest import Http
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 SIZES = (5_000, 300_000, 9_000_000)
 

@@ -3,14 +3,11 @@
 The processes run without a supervisor and use TCP with mutual TLS, as on separate hosts.
 """
 
-import hashlib
 import http.client
 import os
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Set
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -27,8 +24,8 @@ from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
 from tests.patience import patient
-from tests.polling import PATIENCE_S, block_until, until
-from tests.probe.conftest import Http, leader_of
+from tests.polling import PATIENCE_S, until
+from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
@@ -36,16 +33,10 @@ pytestmark = pytest.mark.probe
 
 
 @pytest.fixture
-def roles(request, folder):
-    """A cluster for one test, which may damage it. Only the tests that measure time have the default timings."""
-    shape = Shape(transport="tcp")
-    with Roles(folder if "default_timings" in request.fixturenames else patient(folder, shape), shape) as running:
+def roles(folder):
+    """A cluster for one test, which may damage it."""
+    with Roles(patient(folder, Shape(transport="tcp"))) as running:
         yield running
-
-
-@pytest.fixture
-def default_timings():
-    """Asks `roles` for the default timings."""
 
 
 @pytest.mark.guarantee
@@ -55,60 +46,6 @@ async def test_the_history_stays_linearizable_while_each_kind_of_process_is_kill
     extent = Extent(len(kills.KINDS))
     report = await kills.run(patient(folder), "each", extent, seed=7, clients=4, say=lines.append, large=False)
     assert (report.violations, report.lost, report.faults) == ([], 0, len(kills.KINDS)), (report, lines)
-
-
-async def test_kill_9_under_load_loses_nothing(folder: Path) -> None:
-    lines: list[str] = []
-    report = await kills.run(folder, "each", Extent(len(kills.KINDS)), seed=7, clients=8, say=lines.append, large=False)
-    assert (report.violations, report.lost, report.faults) == ([], 0, len(kills.KINDS)), report
-    assert report.acknowledged_writes > 100
-
-
-@pytest.mark.usefixtures("default_timings")
-@pytest.mark.parametrize("which", ["leader", "follower"])
-def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(roles: Roles, http_to: Http, which: str) -> None:
-    body = random_bytes(20_000_000)
-    assert http_to("PUT", "/objects/before", body).status in (200, 201)
-    leader = leader_of(roles)
-    victim = leader if which == "leader" else next(m.name for m in roles.config.member if m.name != leader)
-    roles.kill(victim)
-    roles.kill("chunk-2")
-    assert until_2xx(http_to, "PUT", "/objects/during", body[:9_000_000]) < 8
-    for key, expected in (("before", body), ("during", body[:9_000_000])):
-        reply = http_to("GET", f"/objects/{key}")
-        assert reply.status == 200
-        assert hashlib.sha256(reply.body).digest() == hashlib.sha256(expected).digest()
-
-
-def until_2xx(http_to: Http, method: str, path: str, body: bytes) -> float:
-    """Repeat a request while the response is 503; returns the seconds until it succeeded."""
-    began = time.monotonic()
-    reply = block_until(lambda: http_to(method, path, body), lambda reply: reply.status != 503, timeout_s=20)
-    assert reply.status < 300, reply
-    return time.monotonic() - began
-
-
-@pytest.mark.usefixtures("default_timings")
-def test_requests_are_refused_within_five_seconds_without_two_members(roles: Roles, http_to: Http) -> None:
-    assert http_to("PUT", "/objects/x", b"kept").status in (200, 201)
-    roles.kill("meta-1")
-    roles.kill("meta-2")
-
-    def refused(method: str, key: str) -> tuple[int, float]:
-        began = time.monotonic()
-        body = b"new" if method == "PUT" else None
-        return http_to(method, f"/objects/{key}", body).status, time.monotonic() - began
-
-    with ThreadPoolExecutor() as pool:
-        for status, took in pool.map(refused, ("PUT", "GET", "DELETE"), ("x", "x", "other")):
-            assert status == 503
-            assert took < 6  # five seconds, and one for a busy machine
-    assert http_to("GET", "/minio/health/cluster", key=False).status == 503
-    assert http_to("GET", "/minio/health/live", key=False).status == 200
-    roles.start("meta-1")
-    roles.start("meta-2")
-    until_2xx(http_to, "PUT", "/objects/y", b"again")
-    assert http_to("GET", "/objects/x").body in (b"kept", b"new")
 
 
 def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(roles: Roles) -> None:

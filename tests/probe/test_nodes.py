@@ -24,7 +24,7 @@ from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 SIZE = 100_000
 

@@ -66,6 +66,7 @@ def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalClus
     assert "steward-1  running" in status_text(cluster)
 
 
+@pytest.mark.simulated
 def test_a_killed_steward_is_restarted_and_continues(cluster: LocalCluster) -> None:
     before = cluster.signal("steward-1")
     put_and_delete(cluster, "again")

@@ -41,6 +41,7 @@ class Inode:
     durable_size: int
     dirty: dict[int, bytes] = field(default_factory=dict)
     failed: dict[int, bytes] = field(default_factory=dict)
+    is_unreadable: bool = False
 
     @property
     def size(self) -> int:
@@ -148,7 +149,7 @@ class Drive:
         self.free_bytes -= size
 
     def error(self, code: int) -> OSError:
-        WORLD.process.had_drive_error = True
+        WORLD.process.had_fault = True
         return os_error(code)
 
     def wait_for_sync(self) -> None:

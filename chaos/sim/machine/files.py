@@ -1,6 +1,6 @@
 """Sends the calls of `os` and `open` through the simulated drives, whichever module makes them.
 
-Reads go straight to the real files. `/proc` describes the simulated host, and `/sys` has no readable file.
+Reads go to the real files. `/proc` describes the simulated host, and `/sys` has no readable file.
 """
 
 import builtins
@@ -155,7 +155,18 @@ def _pwritev(fd: int, buffers: Sequence[Buffer], offset: int) -> int:
 def _preadv(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
     if flags and WORLD.random.random() < 0.3:  # RWF_NOWAIT, and the page is not cached
         raise os_error(errno.EAGAIN)
+    _maybe_fail_read(fd)
     return posix.preadv(fd, buffers, offset)
+
+
+def _pread(fd: int, length: int, offset: int) -> bytes:
+    _maybe_fail_read(fd)
+    return posix.pread(fd, length, offset)
+
+
+def _maybe_fail_read(fd: int) -> None:
+    if (inode := _inodes.get(fd)) and inode.is_unreadable and WORLD.process.host is inode.drive.host:
+        raise inode.drive.error(errno.EIO)
 
 
 def _truncate(file: Any, size: int, *, only_grows: bool = False) -> None:
@@ -265,6 +276,8 @@ def _system_file(path: str) -> str:
     host, drives = WORLD.process.host, [None, *DRIVES.values()]
     if path == "/proc/sys/kernel/random/boot_id":
         return f"{host.name}-{host.booted_at:.6f}\n"
+    if path == "/proc/sys/net/ipv4/ip_local_port_range":
+        return "32768 60999\n"
     if path == "/proc/self/mountinfo":
         points = enumerate(drive.folder if drive else "/" for drive in drives)
         return "".join(f"{number} 0 4000:{number} / {point} rw - ext4 drive rw\n" for number, point in points)
@@ -326,7 +339,7 @@ def _utime(path: Any, times: Any = None, **named: Any) -> None:
 def install() -> None:
     replace(os, open=_open, close=_close, dup=lambda fd: pass_on(fd)(), statvfs=_statvfs, utime=_utime)
     replace(os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync)
-    replace(os, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=ignore)
+    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=ignore)
     replace(os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path)))
     replace(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
     replace(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)

@@ -5,6 +5,7 @@ import faulthandler
 import importlib
 import io
 import os
+import posix
 import signal
 import subprocess
 import sys
@@ -37,6 +38,8 @@ class Program:
 
     def __init__(self, args: Sequence[Any], *, host: Host | None = None, **options: Any) -> None:
         self.args = [*map(str, args)]
+        if self.args[0] == str(Path(sys.executable).with_name("trilith")):
+            self.args[:1] = sys.executable, "-m", "api.cli.main"
         assert self.args[0] == sys.executable, f"{self.args[0]} is not simulated"
         self._words = self.args[self.args.index("-m") + 1 :]
         self._is_text = any(map(options.get, ("text", "encoding", "errors")))
@@ -57,14 +60,16 @@ class Program:
             self.kill()
 
     def _stream(self, target: Any, captured: bytearray) -> io.TextIOWrapper:
-        """Output to a file reaches only `on_line`."""
-        pipe = NETWORK.ends.get(target)
+        """Output to a file meets no faults."""
+        pipe, file = NETWORK.ends.get(target), posix.dup(target.fileno()) if hasattr(target, "fileno") else None
 
         def take(data: bytes) -> None:
             for line, notify in product(data.decode(errors="replace").splitlines(), on_line):
                 notify(line)
             if pipe is not None:
                 pipe.send(memoryview(data))
+            elif file is not None:
+                posix.write(file, data)
             elif target == subprocess.PIPE:
                 captured.extend(data)
 
@@ -146,9 +151,9 @@ def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout
 
     child = WORLD.start_process(name, host, main)
     parent.held[child] = partial(WORLD.end, child)
-    WORLD.join(child, timeout_s if host.is_on else 0)
+    was_killed = WORLD.join(child, timeout_s if host.is_on else 0) == -signal.SIGKILL
     WORLD.end(child)
-    parent.had_drive_error |= child.had_drive_error
+    parent.had_fault |= child.had_fault or was_killed
     if not outcomes:
         raise ChildProcessError(f"{name} was killed")
     return outcomes[0].unwrap()

@@ -46,7 +46,7 @@ class Process:
     parent_pid: int = 0
     code: int | None = None
     is_paused: bool = False
-    had_drive_error: bool = False
+    had_fault: bool = False
     handlers: dict[int, Callable[[int], None]] = field(default_factory=dict)
     held: dict[object, Callable[[], object]] = field(default_factory=dict)
     waiters: list["Thread"] = field(default_factory=list)

@@ -25,6 +25,8 @@ from chaos.sim.machine.programs import Program, call_in_process
 from chaos.sim.machine.scheduler import WORLD, Host, Process, replace
 from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
 from chaos.sim.whole.transcript import Transcript, name_of
+from chunkd import upkeep
+from chunkd.store import packs
 from cluster.config import FILE_NAME, Config, dump, load
 from cluster.errors import OutcomeUnknown
 from cluster.exit_codes import RoleExit
@@ -120,6 +122,9 @@ class Cluster:
 
     def start(self) -> None:
         replace(create, dump=self._with_settings)
+        if WORLD.random.random() < 0.5:  # otherwise only large disks save their table, and seldom
+            replace(packs, SAVE_CHANGES_MIN=5)
+            replace(upkeep, UPKEEP_S=3.0, GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
         hosts = ",".join(server.host.address for server in self.servers)
         for server in self.servers:
@@ -130,6 +135,7 @@ class Cluster:
                 server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]
                 server.command += [f"--disk={folder}/disk" for folder in folders]
             WORLD.start_thread(server.keep_running)
+        NETWORK.hosts[WORLD.process.host.address] = WORLD.process.host  # the clients have a webhook
         WORLD.on_end.append(self._check_exit)
         NETWORK.probe()
 
@@ -138,10 +144,10 @@ class Cluster:
         return dump(changed(config, limits=limits, timings=timings))
 
     def _check_exit(self, process: Process) -> None:
-        """A role may fail only because of its drive."""
+        """A role may fail only because of its drive, or because a fault has killed its fork."""
         if process.code and process.host.is_on:
             self.transcript.note(f"ends with {process.code}", process)
-        is_excused = process.had_drive_error or any(one.is_damaged for one in self.servers if one.host is process.host)
+        is_excused = process.had_fault or any(one.is_damaged for one in self.servers if one.host is process.host)
         if "--node" in process.name and process.code in (RoleExit.INTERNAL, RoleExit.DISK) and not is_excused:
             self.transcript.end(f"exit: {name_of(process)} has ended with code {process.code}")
 
@@ -161,6 +167,9 @@ class Cluster:
 
     def access(self, *, operator: bool = False, api: int = 0) -> Access:
         return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_KEY)
+
+    def accesses(self) -> list[Access]:
+        return [self.access(api=number) for number in range(len(self.servers))]
 
     def disks(self) -> list[Path]:
         drives = (drive for server in self.servers for drive in server.drives)

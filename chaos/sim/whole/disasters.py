@@ -49,13 +49,13 @@ def mending(cluster: Cluster) -> None:
 
 
 def salvage(cluster: Cluster) -> None:
-    """A bit of one object flips in all copies of the metadata. No other bucket may suffer."""
-    _damage_spare_object(cluster, "**/*")
+    """One object is damaged in all copies of the metadata, by one bit or beyond repair. No other bucket may suffer."""
+    _damage_spare_object(cluster, "**/*", WORLD.random.choice((b"T", bytes(12), bytes(12))))
     _type(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
 
 
-def _damage_spare_object(cluster: Cluster, pattern: str) -> None:
-    """Store an object in the metadata, cut the power, and flip a bit of the object in the files of this pattern."""
+def _damage_spare_object(cluster: Cluster, pattern: str, damage: bytes = b"T") -> None:
+    """Store an object in the metadata, cut the power, and overwrite its first bytes in the files of this pattern."""
     _type(cluster, "bucket", "add", "spare", "--dir", cluster.directory)
     for key in "abc":
         (file := Path("tmp", key)).write_text(f"the spare object {key}")
@@ -65,7 +65,7 @@ def _damage_spare_object(cluster: Cluster, pattern: str) -> None:
     for file in sorted(filter(Path.is_file, cluster.directory.glob(pattern))):
         with file.open("r+b") as opened:
             for found in re.finditer(b"the spare object b", opened.read()):
-                os.pwrite(opened.fileno(), b"T", found.start())
+                os.pwrite(opened.fileno(), damage, found.start())
 
 
 def _save_key(cluster: Cluster) -> str:

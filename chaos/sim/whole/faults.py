@@ -21,7 +21,7 @@ from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.kept_objects import KeptObjects
 from chaos.sim.whole.transcript import name_of
 from chaos.sim.whole.votes import Votes
-from chunkd.store.contents import replicas
+from chunkd.store.contents import Replica, replicas
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.limits import KIB, MIB
@@ -193,11 +193,23 @@ class Faults:
             drive.frozen_until = WORLD.now + seconds
         WORLD.sleep(seconds)
 
-    def flipped_bits(self) -> None:
-        drive = self._rng.choice(self._weak_drives)
+    def _some_replicas(self, drive: Drive) -> list[Replica]:
         disks = (disk for disk in self._cluster.disks() if disk.is_relative_to(drive.folder))
         live = [one for disk in disks for one in replicas(disk) if one.state == "live" and one.length]
-        for replica in self._rng.sample(live, min(len(live), 5)):
+        return self._rng.sample(live, min(len(live), 5))
+
+    def failed_reads(self) -> None:
+        drive, seconds = self._rng.choice(self._weak_drives), self._seconds()
+        inodes = [drive.inode(str(replica.path)) for replica in self._some_replicas(drive)]
+        self._note("failed reads", f"{len(inodes)} replicas on {drive.folder} for {seconds} s")
+        for inode in inodes:
+            inode.is_unreadable = True
+        WORLD.sleep(seconds)
+        for inode in inodes:
+            inode.is_unreadable = False
+
+    def flipped_bits(self) -> None:
+        for replica in self._some_replicas(drive := self._rng.choice(self._weak_drives)):
             at, fd = (
                 self._rng.randrange(replica.start, replica.offset + replica.length),
                 drive.inode(str(replica.path)).fd,

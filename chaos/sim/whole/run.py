@@ -15,6 +15,7 @@ A violation begins with the name of its check:
     progress          the seed does not end
 """
 
+import pkgutil
 import posix
 import random
 import sys
@@ -28,6 +29,7 @@ from typing import Any, NoReturn
 import trio
 
 from chaos.combined.account import describe_keys
+from chaos.combined.backups import Backups
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.coded_objects import CodedObjects
 from chaos.combined.compressed_objects import CompressedObjects
@@ -35,19 +37,22 @@ from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.imported_objects import ImportedObjects
 from chaos.combined.locked_objects import LockedObjects
+from chaos.combined.notified_objects import NotifiedObjects
 from chaos.combined.replicated_objects import ReplicatedObjects
 from chaos.combined.reported_objects import ReportedObjects
 from chaos.combined.rewritten_objects import RewrittenObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.watched_objects import WatchedObjects
 from chaos.harness.http_client import Connection
+from chaos.load.bank import Bank
 from chaos.load.dialects import S3, Native
 from chaos.load.load import FULL_MIX, Load
+from chaos.load.recovery_time import Progress
 from chaos.load.verdict import find_violations
 from chaos.sim import line_coverage
 from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.simulate_whole import Plan, Request
+from chaos.sim.simulate_whole import ONE_FOLDER, Plan, Request
 from chaos.sim.whole import disasters
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.faults import Faults
@@ -99,6 +104,8 @@ def run_and_exit(request: Request, folder: Path) -> NoReturn:
         if request.coverage:
             line_coverage.record_into(transcript.lines)
         with _planted(request.mutant):
+            if request.scenario:
+                _run_scenario(Cluster(request.seed, ONE_FOLDER, transcript), *request.scenario)
             trio.run(_run, Cluster(request.seed, (plan := request.plan()).layout, transcript), plan, request.seconds)
     except BaseException as error:  # noqa: BLE001 - a fork must not return
         transcript.note_exception(error)
@@ -113,10 +120,23 @@ def _planted(mutant: str) -> AbstractContextManager[None]:
     return search.named([mutant])[0].planted()
 
 
+def _run_scenario(cluster: Cluster, name: str, *arguments: str) -> NoReturn:
+    """Call a function on an empty host. Its first argument is the host's drive."""
+    server = cluster.servers[0]
+    programs.call_in_process("scenario", server.host, partial(pkgutil.resolve_name(name), server.drives[0], *arguments))
+    cluster.transcript.end()
+
+
 async def _run(cluster: Cluster, plan: Plan, seconds: float) -> None:
+    async with trio.open_nursery() as services:
+        await _follow_plan(cluster, plan, seconds, services)
+        services.cancel_scope.cancel()
+
+
+async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: trio.Nursery) -> None:
     transcript, kept = cluster.transcript, KeptObjects(cluster)
     faults = Faults(cluster, plan.faults, kept)
-    accesses = [cluster.access(api=number) for number in range(len(cluster.servers))]
+    accesses = cluster.accesses()
     dialect, is_large = WORLD.random.choice((S3, S3, Native)), "large" in plan.features
     load = Load(
         *accesses, clients=3, keys=3, seed=cluster.seed, bucket="load", large=is_large, mix=FULL_MIX, dialect=dialect
@@ -130,7 +150,7 @@ async def _run(cluster: Cluster, plan: Plan, seconds: float) -> None:
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")
         assert response.status == 200, response.body
-    features = {name: await _prepare(cluster, name) for name in plan.features if name != "large"}
+    features = {name: await _prepare(cluster, name, services) for name in plan.features if name != "large"}
     clients = [*features.values()]
     clients += [(partial(load.run, INTERVAL_S), load.read_back), (partial(kept.run, INTERVAL_S), kept.check)]
     async with trio.open_nursery() as nursery:
@@ -156,13 +176,30 @@ async def _run(cluster: Cluster, plan: Plan, seconds: float) -> None:
     _check_history(cluster, load)
 
 
-async def _prepare(cluster: Cluster, feature: str) -> tuple[Step, Step]:
+async def _prepare(cluster: Cluster, feature: str, services: trio.Nursery) -> tuple[Step, Step]:
     """Create the bucket of a feature. Returns the work of its client, and its check."""
-    if feature == "shared":
-        return partial((shared := SharedContents(cluster)).run, 2 * INTERVAL_S), shared.check
-    kind, prepare = _CLIENTS[feature]
-    await prepare(client := kind(cluster))
-    return client.run, partial(client.check, RECOVERED_S_MAX) if feature == "replicated" else client.check
+    match feature:
+        case "shared":
+            return partial((shared := SharedContents(cluster)).run, 2 * INTERVAL_S), shared.check
+        case "notified":
+            notified = NotifiedObjects(cluster.access(), cluster.seed, host=WORLD.process.host.address)
+            await notified.prepare(services, cluster.access(operator=True))
+            return partial(notified.write, 0, INTERVAL_S), partial(notified.check, RECOVERED_S_MAX, cluster.violation)
+        case "transfers":
+            await (bank := Bank(cluster.accesses(), cluster.seed, Progress())).open()
+            return partial(bank.run, 2, 2 * INTERVAL_S), partial(_check_bank, cluster, bank)
+        case "backed-up":
+            drive = cluster.new_drive(cluster.servers[0].host, "backups")
+            return partial((backups := Backups(cluster, drive.folder / "saved")).run, 3), backups.check
+        case _:
+            kind, prepare = _CLIENTS[feature]
+            await prepare(client := kind(cluster))
+            return client.run, partial(client.check, RECOVERED_S_MAX) if feature == "replicated" else client.check
+
+
+async def _check_bank(cluster: Cluster, bank: Bank) -> None:
+    for violation in await bank.check():
+        cluster.violation(violation)
 
 
 async def _wait_formed(cluster: Cluster) -> None:

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim import campaign
 from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from chaos.sim.mutants.mutant import Mutant
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import simulate
 from tests.chaos.sim.mutant_lists import mutants_of
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
 

@@ -11,7 +11,7 @@ from chaos.sim import campaign
 from chaos.sim.mutants import search
 from chaos.sim.simulate_lifecycle import simulate
 from tests.chaos.sim.mutant_lists import mutants_of
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 
 @pytest.mark.sample("1")

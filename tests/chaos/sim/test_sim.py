@@ -18,7 +18,7 @@ from chaos.sim.cluster import environment
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import FAULTS_S, simulate
 from metaraft.raft.engine import Member
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
 

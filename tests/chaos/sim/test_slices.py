@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim.mutants import search
 from tests.chaos.sim.mutant_lists import mutants_of
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import line_coverage
-from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, Request, simulate
-from tests.conftest import SIM_SEED
+from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS, Request, simulate
+from tests.parts import SIM_SEED
 
 
 @pytest.mark.slow
@@ -29,6 +29,21 @@ def test_a_server_survives_power_cuts_and_a_seed_repeats_exactly():
     assert first.counts["fault: power cut"]
     assert first.counts["acknowledged writes"]
     assert first.digest == again.digest
+
+
+@pytest.mark.slow
+def test_three_hosts_survive_the_loss_of_all_power():
+    request = Request(1001, seconds=3, choices=(THREE_HOSTS, "blackout"))
+    ((_, result),) = simulate([request])
+    assert not result.broken, result.describe(request)
+    assert result.counts["fault: power cut of all hosts"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", range(3, 24))
+def test_a_fresh_seed_passes(number):
+    ((request, result),) = simulate([Request(int(os.environ[SIM_SEED]) + number)])
+    assert not result.broken, result.describe(request)
 
 
 @pytest.mark.exhaustive

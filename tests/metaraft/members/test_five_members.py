@@ -12,7 +12,7 @@ from tests.metaraft.cluster import soon
 from tests.metaraft.members.loaded_members import all_answer, leader, site
 from tests.polling import until
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 DEADLINE_S = 1.0
 LATE_S = 30.0

@@ -37,6 +37,7 @@ NEWER = [
 """The next version of the program: it knows one more level."""
 
 
+@pytest.mark.simulated
 async def test_a_wiped_member_is_refused_until_it_is_replaced() -> None:
     async with site() as cluster:
         await cluster.wipe("meta-2")
@@ -71,6 +72,7 @@ def _with_the_old_disk(site: Site, name: str) -> Path:
     return _file(site.config, *(member for member in site.config.member if member.name != name), node)
 
 
+@pytest.mark.simulated
 async def test_a_replaced_leader_transfers_leadership_and_its_old_disk_no_longer_counts() -> None:
     async with site() as cluster:
         old = await leader(cluster)
@@ -162,6 +164,7 @@ async def transfer(cluster: Site, to: int) -> None:
             await cluster.load.more(5)
 
 
+@pytest.mark.simulated
 async def test_leadership_is_transferred_under_load() -> None:
     async with site() as cluster:
         for _ in range(6):
@@ -172,6 +175,7 @@ async def test_leadership_is_transferred_under_load() -> None:
             await cluster.load.more(5)
 
 
+@pytest.mark.simulated
 async def test_a_replacement_that_would_cost_the_quorum_is_refused() -> None:
     async with site() as cluster:
         now = await leader(cluster)

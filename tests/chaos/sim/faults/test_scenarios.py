@@ -17,7 +17,7 @@ from chaos.sim.faults.slow_leader import SlowLeader
 from chaos.sim.faults.stale_reads import StaleReads
 from chaos.sim.simulate import simulate
 from tests.chaos.sim.scripted import Absence, play
-from tests.conftest import SIM_SEED
+from tests.parts import SIM_SEED
 
 SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot, Reelection, SlowLeader, StaleReads)
 

@@ -1,0 +1,64 @@
+"""A plugin that runs each test with the marker `simulated` on a host of `trilith chaos whole`.
+
+Such a test is written as if for real processes. Its processes, threads, sockets and waits follow a seed, so the speed
+of the machine has no effect. The test may have parameters that fit into JSON, `tmp_path`, and the fixtures of its
+module and of `tests/probe/conftest.py`.
+"""
+
+import inspect
+import json
+import os
+import shlex
+import tempfile
+import zlib
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from importlib import import_module
+
+import pytest
+import trio
+
+from chaos.sim.simulate_whole import Request, simulate
+from tests.parts import SIM_SEED
+
+
+def pytest_itemcollected(item):
+    if item.get_closest_marker("simulated"):
+        item.fixturenames = []  # the simulated host makes them
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    if not pyfuncitem.get_closest_marker("simulated"):
+        return None
+    first, test_id = os.environ[SIM_SEED], pyfuncitem.nodeid
+    parameters = json.dumps(pyfuncitem.callspec.params if hasattr(pyfuncitem, "callspec") else {})
+    request = Request(
+        int(first) + zlib.crc32(test_id.encode()),  # runs of equal seeds would wait for each other
+        scenario=(f"{__name__}:run_on_host", pyfuncitem.module.__name__, pyfuncitem.originalname, parameters),
+        trace=pyfuncitem.config.getoption("capture") == "no",
+    )
+    ((_, result),) = simulate([request])
+    if result.broken:
+        command = f"{SIM_SEED}={first} pytest -s {shlex.quote(test_id)}"
+        pytest.fail("\n".join([result.broken, *result.last, f"To repeat it: {command}"]), pytrace=False)
+    return True
+
+
+def run_on_host(drive, module_name, test_name, parameters):
+    module, tempfile.tempdir = import_module(module_name), str(drive.folder)
+    values = {"tmp_path": drive.folder, **json.loads(parameters)}
+
+    def with_fixtures(function):
+        return partial(function, **{name: value_of(name) for name in inspect.signature(function).parameters})
+
+    def value_of(name):
+        if name not in values:
+            fixture = getattr(module, name, None) or getattr(import_module("tests.probe.conftest"), name)
+            make = with_fixtures(inspect.unwrap(fixture))
+            values[name] = stack.enter_context(contextmanager(make)()) if inspect.isgeneratorfunction(make) else make()
+        return values[name]
+
+    with ExitStack() as stack:
+        test = with_fixtures(getattr(module, test_name))
+        return trio.run(test) if inspect.iscoroutinefunction(test) else test()
