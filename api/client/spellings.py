@@ -14,7 +14,7 @@ from cluster.errors import Refused
 
 
 class Spellings:
-    """The paths below a folder that one command writes."""
+    """Records the paths that one command writes below a folder."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

@@ -1,4 +1,4 @@
-"""A name server for a container: it forwards to the engine's, and answers after so many seconds as its argument says.
+"""A name server for a container: it forwards to the engine's name server. Its argument is its delay in seconds.
 
 While the file /tmp/unknown exists, it knows no name.
 """

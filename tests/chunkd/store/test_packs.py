@@ -148,6 +148,20 @@ def test_each_chunk_of_a_batch_has_its_own_result(packed):
 # ---- damage
 
 
+@pytest.mark.parametrize("by", ["repair", "scrub"])
+def test_a_record_that_was_unreadable_for_a_while_leaves_the_quarantine_for_good(packed, by):
+    store = packed.start()
+    [name] = packed.fill(1)
+    place = packed.place(name)
+    flip(place.path, place.offset)
+    assert store.report(name) == "bad"
+    flip(place.path, place.offset)
+    put(store, packed.data[name]) if by == "repair" else store.report(name)
+    assert packed.place(name).state == "live"
+    assert packed.start().quarantined() == []
+    packed.check([name])
+
+
 def test_a_corrupt_record_is_in_quarantine_until_it_is_stored_again(packed):
     store = packed.start(timings=NO_TRASH)
     bad, kept, *deleted = packed.fill(5, 100_000)
