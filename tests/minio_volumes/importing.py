@@ -61,6 +61,7 @@ def _comparable(shown, expected):
     facts = {name: shown.get(name) for name in {*expected, *(one for one in shown if "-lock-" in one)}}
     if facts.get("x-amz-meta-town") == "=?UTF-8?B?S8O2bG4=?=":  # as in S3; MinIO sends the bytes themselves
         facts["x-amz-meta-town"] = "Köln".encode().decode("latin-1")
+    facts.pop("x-amz-server-side-encryption-context", None)  # as in S3, a GET does not show it
     return facts | {_KEY_ID: shown.get(_KEY_ID, "").replace("/", ":").rpartition(":")[2]}
 
 

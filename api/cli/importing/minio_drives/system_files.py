@@ -48,7 +48,6 @@ class BucketSettings(NamedTuple):
     """`documents` has the settings that are set, by S3's query parameter. `unknown` names further settings."""
 
     documents: dict[str, bytes]
-    created_ms: int = 0
     unknown: tuple[str, ...] = ()
 
 
@@ -80,7 +79,7 @@ def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
         documents = (_OF_OLD_LOCK if fields.get("LockEnabled") else {}) | msgspec.convert(stored, dict[str, bytes])
     others = [name for name, value in fields.items() if value and isinstance(value, bytes)]
     unknown = tuple(name[:80] for name in others if not name.startswith("BucketTargets"))  # `replication` names those
-    return BucketSettings(documents, _time_ms(fields.get("Created")), unknown)
+    return BucketSettings(documents, unknown)
 
 
 def pools(raw: bytes) -> list[str]:
@@ -115,13 +114,6 @@ def _unpacked[T](raw: bytes, shape: type[T]) -> T:
     if raw[:4] != b"\1\0\1\0":
         raise ValueError(f"it begins with {raw[:4].hex()}")
     return msgspec.msgpack.decode(raw[4:], type=shape)
-
-
-def _time_ms(value: object) -> int:
-    """A time has 64 bits of Unix seconds and 32 bits of nanoseconds. The result is 0 if the time is unknown."""
-    if not isinstance(value, msgspec.msgpack.Ext) or len(data := bytes(value.data)) != 12 or any(data[:4]):
-        return 0
-    return int.from_bytes(data[:8]) * 1000 + int.from_bytes(data[8:]) // 1_000_000
 
 
 @contextlib.contextmanager
