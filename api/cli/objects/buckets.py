@@ -200,7 +200,7 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, long: b
             click.echo(f"{'':<24}  {'':>12}  {'':<16}  {_class_column(None, long=long)}{shown(prefix)}")
         for entry in page.versions:
             size = "deleted" if entry.delete_marker else str(entry.size)
-            facts = f"{entry.created:<24}  {size:>12}  {entry.version_id:<16}"
+            facts = f"{entry.created:<24}  {size:>12}  {entry.version_id:<36}"
             click.echo(f"{facts}  {_class_column(entry, long=long)}{shown(entry.key)}")
     if as_json:
         print_json({"versions": versions, "prefixes": prefixes})

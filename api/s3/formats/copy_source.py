@@ -49,7 +49,8 @@ def parse_source(value: str) -> Source:
     if not bucket or not key:
         message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
         raise invalid_argument(HEADER, value, message)
-    return Source(_text(bucket), decode_key(key), parse_version(_text(_decode(version_id))) if mark else None)
+    which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None  # boto3 does not encode a + in an id
+    return Source(_text(bucket), decode_key(key), which)
 
 
 def _decode(text: str) -> bytes:

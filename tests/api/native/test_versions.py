@@ -86,7 +86,7 @@ async def test_every_version_is_read_by_its_id() -> None:
             refused(await cluster.get(named, if_match='"other"'), 412, "PreconditionFailed")
         assert (await cluster.get(A)).headers["x-version-id"] == ids[-1]
         refused(await cluster.get(f"{A}?version={NO_SUCH}"), 404, "NoSuchVersion")
-        for text in ("", "x", "NULL", ids[0].upper() + "0", "1"):
+        for text in ("", "x", "NULL", ids[0] + "!", "1"):
             refused(await cluster.get(f"{A}?version={text}"), 400, "InvalidArgument")
             refused(await cluster.call("DELETE", f"{A}?version={text}"), 400, "InvalidArgument")
         refused(await cluster.call("PUT", f"{A}?version={ids[0]}", b"x"), 400, "InvalidArgument")

@@ -42,6 +42,7 @@ async def test_replicas_keep_ids_dates_and_etags_and_a_given_etag_is_not_taken_f
         await near.upload("k", {1: b"3"})
         await near.caught_up()
         await near.ok("PUT", "/data/k?tagging&versionId=null", TAGS)
+        await near.caught_up()
         assert await near.verify("--read") == []
         if not foreign:
             assert (await facts(far), await has_tags(far, "null")) == (await facts(near), True)
@@ -58,6 +59,7 @@ async def test_a_replica_neither_doubles_an_imported_version_nor_replaces_a_vers
                 later = await far.clock()
                 await until(near.clock, lambda now, later=later: now > later)
         await near.replicate()
+        await near.caught_up()
         assert await near.verify() == []
         assert {key: len(etags) for key, etags in (await far.history()).items()} == {"same": 1, "k": 2, "other": 2}
         assert [await far.body(name) for name in ("k", "k?versionId=null")] == [b"near", b"far"]

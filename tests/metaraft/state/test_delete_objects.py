@@ -36,7 +36,9 @@ def test_results_and_versions_are_those_of_single_deletes(versioning: str) -> No
         for number, one in enumerate(deletions):
             result = alone.do(DeleteObject("b", one.key, one.condition, one.which, "owner"))
             if not isinstance(result, Failed):
-                result = DeletionDone(result.revision, result.existed, result.null, result.delete_marker)
+                result = DeletionDone(
+                    result.revision, result.existed, result.null, result.delete_marker, result.stored_id
+                )
             assert (deleted.done | deleted.refused)[number] == result
         together.restart()
         assert together.do(command, key=key) == deleted

@@ -133,7 +133,10 @@ def test_the_result_of_a_delete_describes_the_delete_marker(versioning: Versioni
     metadata = with_versions(versioning)
     revision = made(metadata, put("k")).revision
     done = metadata.do(DeleteObject("b", "k", owner="me"))
-    assert done == ObjectDone(revision + 1, START_MS, "", True, null, marker, versioning=versioning)
+    stored_id = "" if null else versions(metadata)[0].stored_id
+    assert done == ObjectDone(
+        revision + 1, START_MS, "", True, null, marker, versioning=versioning, stored_id=stored_id
+    )
     markers = [version.owner for version in versions(metadata) if isinstance(version.body, DeleteMarker)]
     assert markers == ["me"] * marker
 
@@ -145,7 +148,18 @@ def test_the_result_of_a_put_describes_the_new_version(versioning: Versioning, n
     command = msgspec.structs.replace(put("k", b"hello"), checksums=checksums, tags={"a": "b"})
     done = metadata.do(command)
     revision = metadata.machine.revision()
-    assert done == ObjectDone(revision, START_MS, etag(b"hello"), False, null, False, 5, checksums, versioning)
+    assert done == ObjectDone(
+        revision,
+        START_MS,
+        etag(b"hello"),
+        False,
+        null,
+        False,
+        5,
+        checksums,
+        versioning,
+        stored_id=versions(metadata)[0].stored_id,
+    )
     assert versions(metadata)[0].tags == {"a": "b"}
 
 
@@ -432,7 +446,9 @@ def test_replacing_tags_changes_nothing_else_of_a_version() -> None:
     metadata.now_ms += 1000
     newest = metadata.machine.revision()
     done = made(metadata, SetTags("b", "k", {"a": "b"}))
-    assert done == ObjectDone(new.revision, START_MS, new.etag, True, False, size=3, versioning="enabled")
+    assert done == ObjectDone(
+        new.revision, START_MS, new.etag, True, False, size=3, versioning="enabled", stored_id=new.stored_id
+    )
     assert metadata.machine.revision() == newest + 1
     made(metadata, SetTags("b", "k", {"c": "d"}, Which(old.revision)))
     replace = msgspec.structs.replace

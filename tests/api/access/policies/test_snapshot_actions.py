@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.access.policies.actions import PAST_ACTIONS
+from api.access.policies.actions import IMPORT_VERSIONS, PAST_ACTIONS
 from api.access.policies.document import parse
 from api.access.rights import Grant, policy_of, rights_in, rights_of
 from api.iam.entities.aws_policies import DOCUMENTS
@@ -25,15 +25,15 @@ def covered(kind, effect, element, action, level=3):
     [
         ("identity", "Allow", "Action", "s3:*", set()),
         ("identity", "Allow", "NotAction", "iam:*", set()),
-        ("identity", "Allow", "Action", "*", {READ, CREATE, MANAGE}),
-        ("identity", "Allow", "Action", "trilith:*", {READ, CREATE, MANAGE}),
+        ("identity", "Allow", "Action", "*", {READ, CREATE, MANAGE, IMPORT_VERSIONS}),
+        ("identity", "Allow", "Action", "trilith:*", {READ, CREATE, MANAGE, IMPORT_VERSIONS}),
         ("identity", "Allow", "Action", READ, {READ}),
         ("bucket", "Allow", "Action", ["*", "s3:*"], set()),
         ("bucket", "Allow", "NotAction", "s3:PutObject", set()),
         ("bucket", "Allow", "Action", ["*", READ.lower()], {READ}),
-        ("bucket", "Deny", "Action", "*", {READ, CREATE, MANAGE}),
-        ("bucket", "Deny", "Action", "s3:*", {CREATE, MANAGE}),
-        ("identity", "Deny", "NotAction", "s3:GetObject", {READ, CREATE, MANAGE}),
+        ("bucket", "Deny", "Action", "*", {READ, CREATE, MANAGE, IMPORT_VERSIONS}),
+        ("bucket", "Deny", "Action", "s3:*", {CREATE, MANAGE, IMPORT_VERSIONS}),
+        ("identity", "Deny", "NotAction", "s3:GetObject", {READ, CREATE, MANAGE, IMPORT_VERSIONS}),
     ],
 )
 def test_policies_written_for_the_present_grant_nothing_in_the_past(kind, effect, element, action, expected):
@@ -48,7 +48,7 @@ def test_a_bucket_policy_cannot_grant_a_change_of_snapshots(action):
 
 @pytest.mark.parametrize("kind", ["identity", "bucket"])
 def test_older_programs_get_no_policy_that_names_these_actions(kind):
-    with pytest.raises(Refused, match="an action on snapshots"):
+    with pytest.raises(Refused, match="an action on a bucket's past"):
         covered(kind, "Allow", "Action", READ, level=2)
 
 

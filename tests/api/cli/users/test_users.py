@@ -154,11 +154,11 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--bucket", "photos"], "--bucket needs --rights: any of read,write,delete,list,past,snapshot,all"),
+        (["--bucket", "photos"], "--bucket needs --rights: any of read,write,delete,list,past,snapshot,import,all"),
         (["--rights", "read"], "--rights needs --bucket"),
         (
             ["--bucket", "photos", "--rights", "reed"],
-            "'reed' is none of read, write, delete, list, past, snapshot, all",
+            "'reed' is none of read, write, delete, list, past, snapshot, import, all",
         ),
         (["--expires", "30"], "'30' is not a duration such as 15m, 12h or 30d"),
         (["--expires", "never"], "'never' is not a duration such as 15m, 12h or 30d"),

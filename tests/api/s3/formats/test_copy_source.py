@@ -28,7 +28,7 @@ from metaraft.protocol.model import Which
         ("bucket/é", Source("bucket", "é")),
         ("bucket/100%", Source("bucket", "100%")),
         ("bucket/key?versionId=null", Source("bucket", "key", Which(None))),
-        ("bucket/key?versionId=00000000000000ff", Source("bucket", "key", Which(255))),
+        ("bucket/key?versionId=00000000000000ff", Source("bucket", "key", Which(255, "00000000000000ff"))),
         ("bucket/key%3FversionId=null", Source("bucket", "key?versionId=null")),
         ("bucket/%3FversionId", Source("bucket", "?versionId")),
         ("bucket/a?b", Source("bucket", "a?b")),

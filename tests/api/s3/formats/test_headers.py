@@ -181,10 +181,10 @@ def test_an_override_cannot_inject_a_header() -> None:
 def test_a_version_is_selected_by_its_id() -> None:
     assert requested_version({}) is None
     assert requested_version({"versionId": "null"}) == Which(None)
-    assert requested_version({"versionId": "00000000000000ff"}) == Which(255)
+    assert requested_version({"versionId": "00000000000000ff"}) == Which(255, "00000000000000ff")
 
 
-@pytest.mark.parametrize("text", ["", "1", "x" * 8192, "00000000000000FF", "\0", "é"])
+@pytest.mark.parametrize("text", ["", "1", "x" * 8192, "00000000000000<>", "\0", "é"])
 def test_an_invalid_version_id_is_refused(text: str) -> None:
     with pytest.raises(Refused) as caught:
         requested_version({"versionId": text})

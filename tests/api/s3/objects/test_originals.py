@@ -49,7 +49,7 @@ async def test_a_given_id_works_in_each_request_and_no_copy_inherits_it():
             await s3.cluster.call("GET", s3.presign("GET", "/data/k", {"versionId": OF_AWS}), key=None)
         ).body == b"1"
         tagged = await s3("PUT", f"{target}&tagging", tagging_document({"a": "b"}))
-        copied = await s3("PUT", "/data/copy", b"", {"x-amz-copy-source": target} | KMS)
+        copied = await s3("PUT", "/data/copy", b"", {"x-amz-copy-source": f"/data/k?versionId={OF_AWS}"} | KMS)
         assert tagged.headers["x-amz-version-id"] == copied.headers["x-amz-copy-source-version-id"] == OF_AWS
         assert b"2020-" not in copied.body
         own = copied.headers["x-amz-version-id"]
@@ -89,7 +89,7 @@ async def test_bad_values_other_operations_and_unsigned_headers_are_refused():
     async with versioned() as s3:
         for text in ("id=null", "date=-1", f"date={10**15 - 1}", "date=1&id=x", "date=1&etag=%3C", "date=1&date=2"):
             assert code(await s3("PUT", "/data/k", b"", {ORIGINAL: text})) == "InvalidArgument", text
-        for method, target in (("POST", "/data/k?uploads"), ("DELETE", f"/data/k?versionId={UUID}")):
+        for method, target in (("DELETE", "/data/k?tagging"), ("DELETE", f"/data/k?versionId={UUID}")):
             assert code(await s3(method, target, b"", given(UUID))) == "InvalidArgument"
         for header in (given(UUID), {QUIET: "true"}):
             assert code(await s3("PUT", "/data/k", added=header)) == "AccessDenied"
