@@ -29,6 +29,9 @@ PID_FILE = "supervisor.pid"
 
 HOME_LINK = "home"
 
+INNER_NAME = ".trilith"
+"""The name of a cluster's folder inside a folder of MinIO (`cluster.local.takeover`)."""
+
 FINDINGS_FILE = "folders.json"
 """In `run`: the supervisor's findings about the folders, as triples of severity, text and the words of a command."""
 

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from cluster.work_folder import COPY_FILE, home_of
+from cluster.work_folder import COPY_FILE, INNER_NAME, home_of
 
 
 def program() -> str:
@@ -17,8 +17,9 @@ def program() -> str:
 
 def start(folder: Path) -> str:
     """The command that starts the cluster in a folder."""
-    quoted = shlex.quote(str(folder))
-    is_server = os.path.exists(folder / COPY_FILE)
+    is_inner = folder.name == INNER_NAME
+    quoted = shlex.quote(str(folder.parent if is_inner else folder))
+    is_server = is_inner or os.path.exists(folder / COPY_FILE)
     return f"`trilith server {quoted}`, with any further folders," if is_server else f"`trilith up {quoted}`"
 
 

@@ -14,9 +14,8 @@ from cluster.config import FILE_NAME, Config, TakeoverConfig
 from cluster.errors import Refused, Unavailable
 from cluster.local.endpoints import STARTING_FILE
 from cluster.twin_files import FORMAT_NAME
-from cluster.work_folder import COPY_FILE, is_supervised
+from cluster.work_folder import COPY_FILE, INNER_NAME, is_supervised
 
-INNER_NAME = ".trilith"
 MINIO_NAME = ".minio.sys"
 
 REPORT_FILE = "takeover.txt"

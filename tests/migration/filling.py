@@ -45,12 +45,12 @@ def upload(store, path, parts, headers=None):
     store.must("POST", path, query, f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>")
 
 
-def admin(store, call, query=None, document=None, *, sealed=False):
-    body = b"" if document is None else json.dumps(document).encode()
+def admin(store, call, query=None, document=b"", *, sealed=False):
+    body = document if isinstance(document, bytes) else json.dumps(document).encode()
     return store.must("PUT", f"/minio/admin/v3/{call}", query, encrypt(store.key[1], body) if sealed else body)
 
 
-def _set(store, bucket, name, root, content):
+def configure(store, bucket, name, root, content):
     store.must("PUT", f"/{bucket}", {name: ""}, f"<{root}>{content}</{root}>")
 
 
@@ -90,16 +90,16 @@ def _settings(store):
     put(store, "/public/page", b"for everybody")
     policy = _policy(_rule("Allow", "GetObject", "public/*") | {"Principal": {"AWS": ["*"]}})
     store.must("PUT", "/public", {"policy": ""}, json.dumps(policy))
-    _set(store, "plain", "tagging", "Tagging", "<TagSet><Tag><Key>team</Key><Value>shop</Value></Tag></TagSet>")
+    configure(store, "plain", "tagging", "Tagging", "<TagSet><Tag><Key>team</Key><Value>shop</Value></Tag></TagSet>")
     rule = "<ID>logs</ID><Status>Enabled</Status><Filter><Prefix>log</Prefix></Filter>"
     rule += "<Expiration><Days>30000</Days></Expiration>"
-    _set(store, "plain", "lifecycle", "LifecycleConfiguration", f"<Rule>{rule}</Rule>")
+    configure(store, "plain", "lifecycle", "LifecycleConfiguration", f"<Rule>{rule}</Rule>")
     admin(store, "set-bucket-quota", {"bucket": "public"}, {"quota": 100 * _MIB, "quotatype": "hard"})
 
 
 def _versions(store):
     def switch(bucket, state):
-        _set(store, bucket, "versioning", "VersioningConfiguration", f"<Status>{state}</Status>")
+        configure(store, bucket, "versioning", "VersioningConfiguration", f"<Status>{state}</Status>")
 
     for bucket in ("versions", "suspended"):
         put(store, f"/{bucket}")
@@ -130,7 +130,7 @@ def _locks(store):
     for mode in ("GOVERNANCE", "COMPLIANCE"):
         put(store, f"/locked/{mode}", mode, {f"{lock}-mode": mode, f"{lock}-retain-until-date": "2099-01-01T00:00:00Z"})
     rule = "<Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>30</Days></DefaultRetention></Rule>"
-    _set(
+    configure(
         store,
         "locked",
         "object-lock",
@@ -147,7 +147,7 @@ def _encrypted(store):
     rule = (
         "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault>"
     )
-    _set(store, "secret", "encryption", "ServerSideEncryptionConfiguration", f"<Rule>{rule}</Rule>")
+    configure(store, "secret", "encryption", "ServerSideEncryptionConfiguration", f"<Rule>{rule}</Rule>")
     for key, body in (("empty", b""), ("a<b>&ü", b"small"), ("large", random_bytes(300_000)), ("log.txt", _TEXT * 999)):
         put(store, f"/secret/{key}", body)
     upload(store, "/secret/parts", [random_bytes(5 * _MIB), b"the end"])

@@ -3,8 +3,10 @@
 import re
 import shutil
 import sys
+import threading
 import time
 from functools import cache
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import NamedTuple
 
 import pytest
@@ -15,7 +17,7 @@ from api.client.presigned import presigned_link
 from tests.clients.environments import program
 from tests.folders import DISK, short_folder
 from tests.migration.facts import differences, read_facts
-from tests.migration.filling import fill, put
+from tests.migration.filling import admin, configure, fill, put
 from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import ENCODING, VARIABLES, Service, files_of
 from tests.polling import block_until
@@ -185,6 +187,33 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled):
             block_until(lambda: "in all" in new.said, logs=lambda: new.said)
             put(old.store, "/audit/late")
             assert "has changed since the copy began" in new.refusal()
+
+
+def test_a_stored_target_gets_the_events_of_new_objects_and_none_of_the_copies(tmp_path, request):
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self):
+            keys.extend(re.findall(rb'"Key": ?"(.*?)"', self.rfile.read(int(self.headers["content-length"]))))
+            self.send_response(200)
+            self.end_headers()
+
+    keys, volume, receiver = [], Filled("minio", [tmp_path], {}, {}), HTTPServer(("127.0.0.1", 0), Receiver)
+    threading.Thread(target=receiver.serve_forever).start()
+    request.addfinalizer(lambda: (receiver.shutdown(), receiver.server_close()))
+    with volume.minio() as old:
+        put(old.ready(), "/files")
+        put(old.store, "/files/old")
+        target = b"notify_webhook:main endpoint=http://127.0.0.1:%d/" % receiver.server_port
+        admin(old.store, "set-config-kv", None, target, sealed=True)
+    with volume.minio() as old:
+        rule = "<Queue>arn:minio:sqs::main:webhook</Queue><Event>s3:ObjectCreated:*</Event>"
+        rule = f"<QueueConfiguration>{rule}</QueueConfiguration>"
+        block_until(
+            lambda: configure(old.ready(), "files", "notification", "NotificationConfiguration", rule) or True,
+            retried=(AssertionError,),
+        )
+    with volume.trilith() as new:
+        put(new.ready(), "/files/new")
+        assert block_until(lambda: keys, logs=lambda: new.said) == [b"files/new"]
 
 
 MOMENTS = (

@@ -23,8 +23,9 @@ from cluster.local.hosts import is_open_to_hosts, refuse_copy
 from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
-from cluster.local.takeover import INNER_NAME, MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
+from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
 from cluster.local.waiting import refuse_waiting_host
+from cluster.work_folder import INNER_NAME
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
 _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")

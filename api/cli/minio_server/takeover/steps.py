@@ -41,10 +41,11 @@ from api.cli.minio_server.targets import given_targets, store_targets
 from api.cli.minio_server.variables import Variables
 from api.cli.output import say
 from api.client.endpoint import local
+from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
-from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
+from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.local.endpoints import STARTING_FILE, Endpoints
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
@@ -56,6 +57,7 @@ _RECORD_NAME = ".takeover"
 _PRIVATE_PORTS = {"listen": "127.0.0.1", "port": 0, "admin_listen": "127.0.0.1", "admin_port": 0}
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
+_RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 _SSE_S3 = (
     b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
@@ -63,7 +65,7 @@ _SSE_S3 = (
 )
 
 
-class _Copied(Unavailable):
+class _Copied(Refused):
     """Ends the host on the private ports, as each error of a step does."""
 
     def __init__(self, outcome: Outcome) -> None:
@@ -164,6 +166,18 @@ class Takeover:
             )
 
     def _copy(self, config: Config, endpoints: Endpoints) -> None:
+        """A drive or a process that fails during hours of copying must not end the start."""
+        for _ in range(_RETRIES):
+            try:
+                raise _Copied(self._copy_once(config, endpoints))
+            except (Unavailable, OutcomeUnknown) as error:
+                if status_of(error) == "507":
+                    raise
+                time.sleep(_RETRY_S)
+                say(f"continuing after an error: {error.message}")
+        raise _Copied(self._copy_once(config, endpoints))
+
+    def _copy_once(self, config: Config, endpoints: Endpoints) -> Outcome:
         found, report, said_at = self._survey, Report(), -math.inf
 
         def show(line: str) -> None:
@@ -188,7 +202,7 @@ class Takeover:
                     _abort_uploads(client, bucket.name)
                     if _AUTO_ENCRYPTION in self._settings:
                         _encrypt_new_objects(client, bucket.name)
-        raise _Copied(outcome)
+        return outcome
 
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
