@@ -2,13 +2,17 @@
 
 import copy
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from api.backup import stores
+from api.backup import saved, stores
 from api.cli.hosts import newcomer
+from api.data.replica_reader import Sink
+from api.data.stripe_reader import StripeReader
+from api.data.stripe_sources import Window
+from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S
 from chaos.sim.mutants.mutant import Faulty, mutant
 from chaos.sim.simulate import Outcome
@@ -17,10 +21,14 @@ from chunkd.store import compaction
 from chunkd.store.compaction import Compaction
 from chunkd.store.locks import GroupFsync
 from chunkd.store.pack_writer import PackWriter
+from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from chunkd.store.writer import FileWriter
 from cluster.disk import Disk
+from cluster.limits import BLOCK_BYTES
+from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
+from metaraft.mirror.effects import effect_of
 from metaraft.mirror.writer import Writer
 from metaraft.raft.messages import VoteResponse
 from metaraft.server.ready_loop import ReadyLoop
@@ -131,3 +139,47 @@ def _(original: Any, self: Writer, commit: int) -> None:
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
     """a host that returns empty takes the silence of all others for proof that there is no cluster"""
     return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None  # the first start is spared
+
+
+@_mutant("takes any record for a valid replica", Store, "_has_verified", "packs", "four-drives flipped-bits")
+def _(original: Any, self: Store, name: Name, seen: int) -> Any:
+    """a put of a small chunk that has a corrupt record is acknowledged and not written, so the replica never heals"""
+    return (self.packs.is_loaded and self.packs.table.find(name) is not None) or original(self, name, seen)
+
+
+@_mutant("skips the first entry that a follower lacks", UnappliedKeys, "after", "reads", "three-hosts slow-links")
+def _(original: Any, self: UnappliedKeys, index: int) -> Any:
+    """the leader's notice omits the keys of one entry, so a direct read at a follower misses an acknowledged write"""
+    return original(self, index + 1)
+
+
+@_mutant(
+    "cuts a decoded piece from the start of its block",
+    StripeReader,
+    "_pass_from_window",
+    "stripes",
+    "four-drives coded flipped-bits",
+)
+async def _(original: Any, self: StripeReader, window: Window, index: int, at: int, stop: int, sink: Sink) -> Any:
+    """a range that begins inside a block of a failed fragment gets verified bytes from the wrong offset"""
+    inside = at % BLOCK_BYTES
+    return await original(self, window, index, at - inside, stop - inside, sink)
+
+
+@_mutant("judges a mirror's backlog by its last entry", Writer, "_take", "mirrors", "one-folder recovery")
+def _(original: Any, self: Writer, commit: int) -> Any:
+    """changes that a routine entry follows stay in memory, while the mirror is reported as current"""
+    original(self, commit)
+    self._effect = effect_of(self._pending[-1].data)
+
+
+@_mutant("backs up only the first scheme", saved, "chunk_schemes", "backups", "four-drives coded backup")
+def _(original: Any, *arguments: Any) -> Any:
+    """a backup reports no loss, and lacks the chunks of all schemes but one"""
+    return list(original(*arguments))[:1]
+
+
+@_mutant("takes a whole chunk for a short one", OrphanSweep, "_short", "garbage", "four-drives frozen-drive pause")
+async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> Any:
+    """the sweep compares with <= in place of <, so it never frees a surplus replica of a referenced chunk"""
+    return await original(self, {chunk_id: (copies + 1, holders) for chunk_id, (copies, holders) in needed.items()})

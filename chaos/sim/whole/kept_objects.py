@@ -51,6 +51,13 @@ class KeptObjects:
                 await self._is_read(self._rng.choice([*self.bodies]))
             await trio.sleep(self._rng.uniform(0, 2 * interval_s))
 
+    async def store_last(self) -> None:
+        """Write one more object to a cluster that has no fault. A disaster must keep also the newest write."""
+        path, body = f"/{BUCKET}/last", self._rng.randbytes(100)
+        if (response := await self._send("PUT", path, body)).status != 200:
+            self._cluster.transcript.end(f"healing: PUT {path} returned {response.status} {response.body[:300]!r}")
+        self.bodies[path] = body
+
     def store_again(self, chunk_ids: list[bytes]) -> None:
         """Write objects next that have the content of deleted ones."""
         self._again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
@@ -63,7 +70,7 @@ class KeptObjects:
 
     def look_at_drives(self) -> tuple[str, str]:
         """Returns a sentence about an object that lacks a replica in a failure zone of its own, and one about a replica
-        that is corrupt or garbage. Each is empty if there is none."""
+        that is corrupt, surplus or garbage. Each is empty if there is none."""
         wanted = {name_chunk(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES}
         zones, disks, unwanted = defaultdict[str, set[str]](set), self._cluster.disks(), ""
         for disk, replica in ((each, one) for each in disks for one in replicas(each) if one.state == "live"):
@@ -76,6 +83,8 @@ class KeptObjects:
                         unwanted = f"{path} is corrupt in {replica.path}"
         if lost := [path for path in wanted.values() if not zones[path]]:
             self._cluster.transcript.end(f"durability: no drive has {lost[0]}")
+        if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
+            unwanted = f"{surplus[0]} has a surplus replica"
         short = (path for path in wanted.values() if len(zones[path]) < min(3, len(disks)))
         return next((f"{path} is only in {sorted(zones[path])}" for path in short), ""), unwanted
 

@@ -71,6 +71,9 @@ HEALED_S_MAX = 120.0
 
 VIRTUAL_S_MAX = 4 * RECOVERED_S_MAX
 
+_LASTING = ("coded", "encrypted", "locked", "imported")
+"""The features that are checked again after a disaster. Their checks need no background work, which is paused then."""
+
 type Step = Callable[[], Awaitable[None]]
 
 _CLIENTS: dict[str, tuple[Any, Callable[[Any], Awaitable[None]]]] = {
@@ -167,12 +170,12 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     for _, check in clients:
         await check()
     for name in plan.disasters:
+        await kept.store_last()
         await trio.to_thread.run_sync(getattr(disasters, name), cluster)
         await kept.check()
         await load.read_back()
-        if "imported" in features:
-            _, check_ids = features["imported"]
-            await check_ids()
+        for _, check in (features[one] for one in _LASTING if one in features):
+            await check()
     _check_history(cluster, load)
 
 
