@@ -64,7 +64,8 @@ def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
         for index in nested:
             if index >= len(values):
                 break
-            values[index] = _trimmed(values[index])
+            if values[index] is not None:
+                values[index] = _trimmed(values[index])
         if config.array_like:
             return [*tag.values(), *values]
         return tag | dict(zip(kind.__struct_encode_fields__, values, strict=False))

@@ -17,7 +17,16 @@ PARTS = {1: random_bytes(5 * MIB), 3: b"the last part"}
 async def shown(site, key):
     """All that a client sees of an object, except what names a version or a request."""
     answer = await site.ok("GET", f"/data/{key}", b"", {"x-amz-checksum-mode": "ENABLED"})
-    own = ("last-modified", "request-id", "x-amz-id-2", "version-id", "replication-status", "replica", "origin")
+    own = (
+        "last-modified",
+        "request-id",
+        "x-amz-id-2",
+        "version-id",
+        "replication-status",
+        "replica",
+        "origin",
+        "revision",
+    )
     headers = {name: value for name, value in answer.headers.items() if not name.endswith(own)}
     return headers, answer.body, (await site.ok("GET", f"/data/{key}?tagging")).body
 
