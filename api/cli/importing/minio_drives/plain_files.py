@@ -124,8 +124,8 @@ class PlainFiles:
         try:
             raw = self._drive.read(f"{SYSTEM}/buckets/{path}/fs.json", _JSON_BYTES_MAX)
         except ABSENT:
-            raw = b""
-        found = msgspec.json.decode(raw, type=_Metadata) if raw else _Metadata(_FORMATS[-1])
+            return _Metadata(_FORMATS[-1])
+        found = msgspec.json.decode(raw, type=_Metadata)
         if found.version not in _FORMATS:
             raise ValueError(f"it has the unknown format {found.version!r}")
         return found

@@ -248,6 +248,12 @@ def test_links_pipes_and_impossible_names_are_named_and_not_read(four, plain_fil
     assert (found.objects, found.losses.count) == (0, 5), found.losses
 
 
+def test_an_encrypted_file_whose_metadata_is_empty_is_not_taken_for_plain_content(plain_files, tmp_path):
+    [drive] = copied([plain_files], tmp_path, "secret/kms")
+    write(drive / ".minio.sys/buckets/secret/kms/fs.json", b"")
+    assert "fs.json" in read([drive], "secret")["kms"]
+
+
 def test_a_lack_of_permission_is_no_loss(drives, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EACCES, "Permission denied")
