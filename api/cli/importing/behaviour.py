@@ -33,6 +33,7 @@ _SOME_ORIGINS = (
     "CORS: the source may allow origins that it does not reveal; give those of its `cors_allow_origin` to "
     "`trilith settings set s3.cors_origins=...`"
 )
+_LIMITED_ORIGINS = "CORS: MinIO allows only the origins in `cors_allow_origin`; here the setting is `s3.cors_origins`"
 _OF_MINIO = (
     "MinIO does not reveal the settings of its server, such as compression, automatic encryption, domains and targets; "
     "a receiver of its events needs `trilith target add --format minio`"
@@ -46,7 +47,7 @@ _OF_TRILITH = (
 def allows_every_origin(client: S3Client, bucket: str) -> bool:
     """Whether a page of an unknown site may upload to a bucket; without a name, to each bucket that has no rules."""
     if isinstance(client, DirectClient):
-        return True
+        return client.allows_every_origin()
     with contextlib.suppress(Refused):
         return "access-control-allow-origin" in client.headers("OPTIONS", path_of(bucket), headers=_PREFLIGHT)
     return False
@@ -70,6 +71,8 @@ def differences(source: S3Client, target: S3Client, bucket: str, *, is_open: boo
     try:
         if drops_leading_slashes(source, bucket) and not drops_leading_slashes(target, bucket):
             yield _SLASHES
+        if isinstance(source, DirectClient) and not source.allows_every_origin():
+            yield _LIMITED_ORIGINS
         if source.server.startswith("MinIO"):
             yield from (_OF_MINIO,) if allows_every_origin(source, bucket) else (_SOME_ORIGINS, _OF_MINIO)
         with contextlib.suppress(Refused):  # in a plan, this cluster lacks the bucket

@@ -25,6 +25,10 @@ class DirectClient(S3Client, ListsItself):
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refusal`, or Corrupt."""
 
+    def allows_every_origin(self) -> bool:
+        """Whether MinIO's setting `cors_allow_origin` has its default."""
+        return True
+
     def read_differently(self, _bucket: str, _version: Version, /) -> bool:
         """Choose other shards for a version whose bytes did not match its ETag. False if no choice is left."""
         return False

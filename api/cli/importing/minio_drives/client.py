@@ -67,6 +67,13 @@ class DriveClient(DirectClient):
             return Answer({}, [tagging_document(reading.object.tags)])
         return reading.answer(query, options.get("headers") or {})
 
+    def allows_every_origin(self) -> bool:
+        """False also if MinIO's settings cannot be read."""
+        try:
+            return "*" in (self._volume.cors_origins() or ["*"])
+        except Corrupt:
+            return False
+
     def read_differently(self, bucket: str, version: Version, /) -> bool:
         """Check the shards of a version more strictly, if that can change the result."""
         return self._reading(bucket, version.key, version.version_id).check_more()

@@ -42,7 +42,7 @@ class Volume:
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str]) -> None:
         """Raises Refused (BadConfig, and as `read_layout`), and OSError for a file that a variable names."""
-        given = Variables(variables)
+        self._given = given = Variables(variables)
         self.root_user = given.secret("ROOT_USER", "ACCESS_KEY") or docker_secret("access_key")
         self.root_password = given.secret("ROOT_PASSWORD", "SECRET_KEY") or docker_secret("secret_key")
         try:
@@ -74,6 +74,10 @@ class Volume:
         """What `mc admin config` has set, as the variables of MinIO that mean the same."""
         raw = self.secret_file("config/config.json")
         return {} if raw is None else system_files.config_variables(raw)
+
+    def cors_origins(self) -> list[str]:
+        """The origins that a variable or `mc admin config` allows; none if MinIO has its default."""
+        return self._given.items(name := "API_CORS_ALLOW_ORIGIN") or Variables(self.config()).items(name)
 
     def system_file(self, name: str) -> bytes | None:
         """The verified content of an object in `.minio.sys`; None if it does not exist."""
