@@ -13,8 +13,9 @@ from cluster.local.takeover import outer_folder
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of
 
-_ROW_BYTES = KIB
-"""The metadata of one version in a database, and again in a journal."""
+_START_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
+"""The metadata is in a database with half-filled pages, a mirror and a journal. These values give 142 MiB for 4,000
+objects of 4 KiB, which took 111 MiB."""
 
 _PADDING = 1.05
 """Fragments are cut at multiples of 64 KiB."""
@@ -66,7 +67,7 @@ def measure_space(
     kept = 1 - found.saved_bytes / found.bytes if compresses and found.bytes else 1
     factor = _PADDING * sum(storage.coding) / storage.coding[0] if storage.coding else storage.copies
     content = (found.bytes - found.small_bytes) * factor + (found.small_bytes - found.inline_bytes) * storage.copies
-    metadata = 3 * (found.objects * _ROW_BYTES + found.inline_bytes) + 32 * MIB  # database, mirror and journal
+    metadata = _START_BYTES + _ROW_COPIES * (found.objects * _ROW_BYTES + found.inline_bytes)
     existing = {folder: next(one for one in (folder, *folder.parents) if one.exists()) for folder in folders}
     usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
     groups = defaultdict[object, list[Path]](list)

@@ -51,7 +51,7 @@ from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.takeover import COPYING_VARIABLE, REPORT_FILE, has_cluster, may_have_run, stamps_of
 from cluster.ports import join_listen
-from cluster.text import human_bytes, plural
+from cluster.text import plural
 
 _RECORD_NAME = ".takeover"
 _PRIVATE_PORTS = {"listen": "127.0.0.1", "port": 0, "admin_listen": "127.0.0.1", "admin_port": 0}
@@ -190,7 +190,7 @@ class Takeover:
                     said_at = time.monotonic()
                     say(f"copying: {line}")
 
-        show(f"{plural(found.objects, 'version')}, {human_bytes(found.bytes)}")
+        show(f"0 of {found.objects:,} objects")
         store_targets(self._targets, config, endpoints)
         access, operator = local(config, endpoints.object), local(config, endpoints.operator)
         record = Path(config.home, _RECORD_NAME)

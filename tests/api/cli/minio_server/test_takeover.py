@@ -14,6 +14,7 @@ from api.cli.minio_server import command
 from api.cli.minio_server.takeover import steps
 from api.cli.minio_server.takeover.plan import Storage, choose_storage
 from cluster.config import FILE_NAME, load
+from cluster.errors import Unavailable
 from cluster.local import create
 from cluster.local.setup import pack_setup, unpack_setup
 from cluster.local.takeover import COPYING_VARIABLE, cluster_folder
@@ -80,6 +81,20 @@ def test_a_bucket_is_not_taken_for_a_cluster_and_a_cluster_stays_where_it_is(tmp
     assert cluster_folder(tmp_path) == tmp_path / ".trilith"
     (tmp_path / "cluster.copy").touch()
     assert cluster_folder(tmp_path) == tmp_path
+
+
+@pytest.mark.parametrize(("status", "attempts"), [("503", 6), ("507", 1)])
+def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, attempts):
+    def fail(*_):
+        errors.append(Unavailable("Failed", "", detail={"status": status}))
+        raise errors[-1]
+
+    errors = []
+    monkeypatch.setattr(steps, "_RETRY_S", 0)
+    monkeypatch.setattr(steps.Takeover, "_copy_once", fail)
+    with pytest.raises(Unavailable):
+        steps.Takeover([], [], {}, {}, None, None)._copy(None, None)
+    assert len(errors) == attempts
 
 
 def test_a_refused_plan_writes_nothing(volume, monkeypatch):
