@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from api.cli.importing.alignment import Difference, compare, equal_pairs, has_id_and_date, mark_of_copy, mark_of_losses
 from api.cli.importing.behaviour import drops_leading_slashes
-from api.cli.importing.inventory import Inventory
+from api.cli.importing.changes import Changed
+from api.cli.importing.inventory import Addition, Inventory
 from api.cli.importing.key_copy import FATAL, KeyCopier
 from api.cli.importing.listing import Versions, keys, list_copies, versions_of
 from api.cli.importing.locks import hidden_parts
@@ -114,17 +115,17 @@ class Import:
         self.finished = 0
         """The number of passes that have run to their end."""
 
-    def run(self, names: Iterable[str], changed: Mapping[str, set[str] | None] | None = None) -> None:
+    def run(self, names: Iterable[str], changed: Changed | None = None) -> None:
         """One pass through the buckets. Raises the errors for which `ends_import` is true.
 
-        `changed` has all keys that have changed at the source since the last pass began, or None for a whole bucket.
+        `changed` has all changes at the source since the last pass began. Without it, all keys are compared.
         """
         known, self._known = self._known, {}
         self.workers.reset()
         self.report.begin_pass()
         for name in names:
             try:
-                only = self._due(name, known.get(name), None if changed is None else changed.get(name, set()))
+                only = self._due(name, known.get(name), None if changed is None else changed.get(name, {}))
                 with Inventory(self.source, name, only) as inventory:
                     try:
                         self._copy(inventory, _Findings(Count(), []) if only is None else known[name])
@@ -140,7 +141,9 @@ class Import:
         self.report.differences = [*self._settings.differences]
         self.finished += 1
 
-    def _due(self, name: str, known: _Findings | None, changed: set[str] | None) -> list[str] | None:
+    def _due(
+        self, name: str, known: _Findings | None, changed: Mapping[str, str] | None
+    ) -> dict[str, Addition | None] | None:
         """The keys that this pass must compare, None for all."""
         if self.tally is None or known is None or changed is None or versioning(self.target, name) is None:
             return None
@@ -269,7 +272,7 @@ class Import:
             here = ((key, found) for key in inventory.only if (found := versions_of(self.target, name, key, listing)))
         for each in compared(inventory, here, self.record):
             if self.tally is not None:
-                self.tally.put(name, each.key, each.counted)
+                self.tally.put(name, each.key, each.counted, each.source)
             yield each
 
     def _unsettle(self, name: str, key: str) -> None:

@@ -27,8 +27,9 @@ from api.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB
 
-type Changed = dict[str, set[str] | None]
-"""The changed keys of each bucket that has any. None stands for the whole bucket."""
+type Changed = dict[str, dict[str, str] | None]
+"""The changed keys of each bucket that has any. None stands for the whole bucket. A key whose only change is one new
+version has the id of that version, and each other key has an empty string."""
 
 KEYS_MAX = 100_000
 """With more changed keys, their buckets get a full pass (chosen: about 15 MiB)."""
@@ -44,14 +45,16 @@ _LINE_BYTES_MAX = 64 * MIB  # the trace of a listing includes its response
 
 _KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")  # MinIO's signature needs them sorted
 _EVENTS = "/?" + urlencode([("events", f"s3:{kind}:*") for kind in _KINDS])
+_ADDING = ("Put", "Post", "Copy", "CompleteMultipartUpload")
 _TRACE = "/minio/admin/v3/trace?s3=true"
 _TIME = re.compile(rb'"(?:eventTime|time)":"([^"]*)"')
 _WITHOUT_EVENT = re.compile(rb'"X-Minio-(?:Force-Delete|Source-Replication-Request)":')
 
 
-class _Named(msgspec.Struct):
+class _Named(msgspec.Struct, rename="camel"):
     name: str = ""
     key: str = ""
+    version_id: str = ""
 
 
 class _Subject(msgspec.Struct):
@@ -59,7 +62,8 @@ class _Subject(msgspec.Struct):
     object: _Named
 
 
-class _Event(msgspec.Struct):
+class _Event(msgspec.Struct, rename="camel"):
+    event_name: str
     s3: _Subject
 
 
@@ -194,6 +198,7 @@ class Changes:
             with self._lock:
                 if not key or self._count >= KEYS_MAX:
                     self._changed[bucket] = None
-                elif (keys := self._changed.setdefault(bucket, set())) is not None and key not in keys:
-                    keys.add(key)
-                    self._count += 1
+                elif (keys := self._changed.setdefault(bucket, {})) is not None:
+                    self._count += key not in keys
+                    is_added = key not in keys and event.event_name.rpartition(":")[2] in _ADDING
+                    keys[key] = event.s3.object.version_id if is_added else ""

@@ -6,8 +6,9 @@ temporary file. Where a listing is in doubt, HEAD decides (`Inventory.look_up`).
 """
 
 import contextlib
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,6 +19,7 @@ from api.cli.importing.listing import (
     NULL,
     Version,
     Versions,
+    current_in_minio,
     head,
     is_minio,
     list_details,
@@ -44,6 +46,13 @@ _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Version).decode_lines
 
 
+class Addition(NamedTuple):
+    """The only change of a key since it had the `earlier` versions is a new version with this id."""
+
+    earlier: Versions
+    version_id: str
+
+
 class Inventory(Scratch):
     """The keys of one bucket with their versions. Thread-safe. All methods may raise Refused (CannotRecord).
 
@@ -52,7 +61,7 @@ class Inventory(Scratch):
     `damaged` names the keys with versions that the source cannot read.
     """
 
-    def __init__(self, client: S3Client, bucket: str, only: Sequence[str] | None = None) -> None:
+    def __init__(self, client: S3Client, bucket: str, only: Mapping[str, Addition | None] | None = None) -> None:
         """List the bucket, or `only` some keys of a bucket in MinIO. Raises the errors of the source."""
         super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         self.only = only
@@ -95,7 +104,7 @@ class Inventory(Scratch):
         HEAD confirms each version, except for those that cannot change and whose marks are in `copied`. Raises
         Corrupt (BadListing) for a version that HEAD does not find although the source goes on listing it.
         """
-        listed = tuple(one for one in versions_of(client, self.bucket, key, self._list) if not one.damage) or seen
+        listed = tuple(one for one in self._list_key(client, key) if not one.damage) or seen
         if not self.versioned:
             listed = listed[-1:] or (Version(key, NULL, ""),)
         found, gone = [], set()
@@ -106,7 +115,7 @@ class Inventory(Scratch):
                 found.append(_corrected(version, shown))
             elif version.size or not key.endswith("/"):  # a store with real folders may list one that is no object
                 gone.add(version)
-        if gone and not gone.isdisjoint(versions_of(client, self.bucket, key, self._list)):
+        if gone and not gone.isdisjoint(self._list_key(client, key)):
             raise Corrupt("BadListing", "the source lists it, but answers 404 when it is read")
         self._replace(key, found)
         return tuple(found)
@@ -158,23 +167,35 @@ class Inventory(Scratch):
         if from_minio and not self.is_empty:
             self._add_hidden(client)
 
-    def _fill_keys(self, client: S3Client, keys: Sequence[str]) -> None:
+    def _fill_keys(self, client: S3Client, keys: Mapping[str, Addition | None]) -> None:
         self.state = versioning(client, self.bucket) or ""
         self.versioned, self.is_minio, self._list = bool(self.state), True, list_details
-        for key in keys:
-            self._add_key(client, key)
+        for key, addition in keys.items():
+            self._add_key(client, key, addition)
         if self.is_empty and keys:
             page = client.document(path_of(self.bucket), {"versions": "", "max-keys": "1"})
             self._count = len(page.all("Version") + page.all("DeleteMarker"))
 
-    def _add_key(self, client: S3Client, key: str) -> bool:
+    def _add_key(self, client: S3Client, key: str, addition: Addition | None = None) -> bool:
         """Ask MinIO for one key, and return whether it exists."""
-        found = versions_of(client, self.bucket, key, self._list)
+        found = self._list_key(client, key, addition)
         if not found and (shown := head(client, self.bucket, key)) is not None:
             found = (replace(shown, version_id=UNLISTED if self.versioned else NULL),)
         self._replace(key, found)
         self._count += len(found)
         return bool(found)
+
+    def _list_key(self, client: S3Client, key: str, addition: Addition | None = None) -> Versions:
+        if self.only is not None and not key.endswith("/") and (addition or not self.versioned):
+            current = current_in_minio(client, self.bucket, key)
+            if current is None and not self.versioned:
+                return ()
+            if current is not None and current.tags is not None:  # HEAD alone shows no milliseconds
+                if not self.versioned:
+                    return (current,)
+                if addition and addition.version_id == current.version_id:
+                    return (*addition.earlier, current)
+        return versions_of(client, self.bucket, key, self._list)
 
     def _add_hidden(self, client: S3Client) -> None:
         """Add the keys that MinIO's listings leave out, or note that they cannot be found."""

@@ -5,7 +5,7 @@ import heapq
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
 from itertools import compress, groupby, takewhile
 from urllib.parse import parse_qsl, unquote_plus, urlencode
@@ -163,6 +163,15 @@ def versions_of(
     """The versions of one key, () if none is listed. A key comes before all others that begin with it."""
     found = takewhile(lambda version: version.key <= key, listing(client, bucket, key))
     return oldest_first(version for version in found if version.key == key)  # SeaweedFS also lists the parent folder
+
+
+def current_in_minio(client: S3Client, bucket: str, key: str) -> Version | None:
+    """The current version of a key with its details, None if there is none. MinIO answers both requests without reading
+    the key's folder, which takes 70 ms for 100,000 keys."""
+    if (shown := head(client, bucket, key)) is None:
+        return None
+    listed = next(_pages(client, bucket, {"list-type": "2", **_DETAILS}, key, first_keys=1), shown)
+    return replace(listed, version_id=shown.version_id) if (listed.key, listed.etag) == (key, shown.etag) else shown
 
 
 def oldest_first(listed: Iterable[Version]) -> Versions:

@@ -1,9 +1,11 @@
 """What the passes of `--follow` have found for each key, so that a pass over a few keys can correct the totals."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from api.cli.importing.inventory import UNLISTED, Addition
+from api.cli.importing.listing import NULL, Version, Versions
 from api.cli.importing.report import Count
 from api.cli.importing.scratch import Scratch
 
@@ -16,13 +18,13 @@ class Tally(Scratch):
 
     def __init__(self) -> None:
         super().__init__(
-            "CREATE TABLE counts (bucket TEXT, key TEXT, count BLOB, PRIMARY KEY (bucket, key)) WITHOUT ROWID",
+            "CREATE TABLE counts (bucket TEXT, key TEXT, count, source, PRIMARY KEY (bucket, key)) WITHOUT ROWID",
             "CREATE TABLE unsettled (bucket TEXT, key TEXT, PRIMARY KEY (bucket, key)) WITHOUT ROWID",
         )
 
-    def put(self, bucket: str, key: str, count: Count) -> None:
-        """Store the count of a key."""
-        self.execute("INSERT OR REPLACE INTO counts VALUES (?, ?, ?)", bucket, key, _encode(count))
+    def put(self, bucket: str, key: str, count: Count, source: Versions) -> None:
+        """Store the count of a key, and its versions at the source."""
+        self.execute("INSERT OR REPLACE INTO counts VALUES (?, ?, ?, ?)", bucket, key, _encode(count), _encode(source))
 
     def take(self, bucket: str, keys: Iterable[str] | None) -> Count:
         """Remove the counts of some keys, and return their sum. None removes all counts, and returns no sum."""
@@ -39,7 +41,7 @@ class Tally(Scratch):
         """Have the next pass compare a key again."""
         self.execute("INSERT OR IGNORE INTO unsettled VALUES (?, ?)", bucket, key)
 
-    def take_due(self, bucket: str, changed: Iterable[str], keys_max: int) -> list[str] | None:
+    def take_due(self, bucket: str, changed: Mapping[str, str], keys_max: int) -> dict[str, Addition | None] | None:
         """The keys to compare after some have `changed`, in order. None if they are more than `keys_max`."""
         below = (
             "INSERT OR IGNORE INTO unsettled SELECT bucket, key FROM counts WHERE bucket = ? AND key > ? AND key < ?"
@@ -49,4 +51,16 @@ class Tally(Scratch):
             self.execute(below, bucket, f"{key}/", f"{key}0")  # some releases of MinIO delete `a/b` together with `a`
         rows = self.execute("SELECT key FROM unsettled WHERE bucket = ? ORDER BY key LIMIT ?", bucket, keys_max + 1)
         self.execute("DELETE FROM unsettled WHERE bucket = ?", bucket)
-        return None if len(rows) > keys_max else [key for (key,) in rows]
+        return (
+            None
+            if len(rows) > keys_max
+            else {key: self._addition(bucket, key, changed.get(key, "")) for (key,) in rows}
+        )
+
+    def _addition(self, bucket: str, key: str, version_id: str) -> Addition | None:
+        if version_id in ("", NULL):
+            return None
+        rows = self.execute("SELECT source FROM counts WHERE bucket = ? AND key = ?", bucket, key)
+        earlier = msgspec.msgpack.decode(rows[0][0], type=tuple[Version, ...]) if rows else ()
+        is_new = all(each.version_id not in (version_id, UNLISTED) for each in earlier)
+        return Addition(earlier, version_id) if is_new else None

@@ -55,6 +55,8 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
             await_equal()
             for path in (HIDDEN, "/plain/ü +%2F", "/versions/same", "/suspended/null-first", "/locked/later"):
                 put(old, path, b"changed")
+            for path in ("/secret/large", "/versions/new", "/versions/new"):
+                put(old, path, b"changed")
             put(old, "/secret/folder/", headers={"x-amz-meta-again": "yes"})
             for path in ("/plain/a-b", "/suspended/revived", "/suspended/null-between"):
                 old.must("DELETE", path)

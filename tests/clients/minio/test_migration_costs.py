@@ -39,7 +39,7 @@ def show(text):
 
 
 def path_of(number):
-    return f"/data/{number // 1000}/{number}"
+    return f"/data/{number}"  # one folder, which is the slowest for MinIO to list
 
 
 def filled_volume(parent, name):

@@ -41,7 +41,7 @@ async def test_a_pass_over_changed_keys_lists_no_bucket_and_keeps_the_totals_and
             asked.clear()
             del objects["a"], objects["a/b"]
             objects["d"] = good
-            passes.run(["box"], {"box": {"a", "d"}})
+            passes.run(["box"], {"box": {"a": "", "d": ""}})
             assert (report.count.source, report.count.present, list(report.failed.first)) == (3, 2, ["box/bad"])
             objects["bad"] = good
             passes.run(["box"], {})
