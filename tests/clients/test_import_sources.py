@@ -134,7 +134,7 @@ def test_objects_are_copied_and_followed(move, monkeypatch, page_keys):
     if move.other.name == "garage":  # the others refuse such parts
         move.put("small parts", b"1" * 100, random_bytes(6 * MIB), b"2")
     found = move.run()
-    assert (found["read_twice"], [line for line in found["not_copied"] if "under 5 MiB" not in line]) == (0, [])
+    assert (found["read_twice"], found["not_copied"]) == (0, [])
     move.check()
     response = move.here.call("GET", path_of(move.bucket, "a"))
     assert [response.headers[name] for name in ("x-amz-meta-name", "Content-Type")] == ["value", "text/css"]

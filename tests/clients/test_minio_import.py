@@ -1,4 +1,4 @@
-"""docs/migration.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
+"""docs/import.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
 
 import json
 import shutil
