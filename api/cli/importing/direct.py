@@ -23,7 +23,7 @@ class DirectClient(S3Client, ListsItself):
 
     @abstractmethod
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refusal`, or Corrupt."""
+        """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refused_answer`, or Corrupt."""
 
     def allows_every_origin(self) -> bool:
         """Whether MinIO's setting `cors_allow_origin` has its default."""
@@ -49,6 +49,6 @@ class Answer(Response):
         return self._pieces
 
 
-def refusal(status: int, code: str, message: str = "") -> Refused:
+def refused_answer(status: int, code: str, message: str = "") -> Refused:
     """The error for an error response of S3."""
     return Refused(code, message or code, detail={"status": str(status), "store": "source"})

@@ -79,7 +79,8 @@ class UserPlan:
         """Leave out the keys of these users."""
         names = {*users}
         for access_key in [access_key for access_key, key in self.keys.items() if key.user in names]:
-            self.losses[f"key {access_key}"] = f"its user {self.keys.pop(access_key).user} {why}"
+            with self.attempt(f"key {access_key}"):
+                raise Refused("MissingDeny", f"its user {self.keys.pop(access_key).user} {why}")
 
     def _unreadable(self, prefix: str) -> set[str]:
         return {what.removeprefix(prefix) for what in self.export.unreadable if what.startswith(prefix)}

@@ -7,7 +7,7 @@ from functools import cache, lru_cache
 from typing import Any
 from urllib.parse import unquote
 
-from api.cli.importing.direct import VERIFIED, Answer, DirectClient, refusal
+from api.cli.importing.direct import VERIFIED, Answer, DirectClient, refused_answer
 from api.cli.importing.listing import Version, tags_text
 from api.cli.importing.minio_drives.frames import Cursor
 from api.cli.importing.minio_drives.objects import Object
@@ -54,14 +54,14 @@ class DriveClient(DirectClient):
                 yield self._listed(bucket, key.name, stored)
 
     def call(self, method: str, path: str, **options: Any) -> Answer:
-        """Answer a GET or HEAD. Raises a `refusal`, Refused (CannotRead) and Corrupt (Unreadable)."""
+        """Answer a GET or HEAD. Raises a `refused_answer`, Refused (CannotRead) and Corrupt (Unreadable)."""
         query, (bucket, _, key) = options.get("query") or {}, unquote(path[1:]).partition("/")
         if path == _QUOTA_PATH:
             return self._setting(query["bucket"], QUOTA)
         if method == "GET" and not key and (names := query.keys() & {*SETTINGS, *_UNVERSIONED}):
             return self._setting(bucket, names.pop())
         if method not in ("GET", "HEAD") or not key or query.keys() - {"versionId", "partNumber", "tagging"}:
-            raise refusal(501, "NotImplemented")
+            raise refused_answer(501, "NotImplemented")
         reading = self._reading(bucket, key, query.get("versionId") or next(iter(self._versions(bucket, key)), ""))
         if "tagging" in query:
             return Answer({}, [tagging_document(reading.object.tags)])
@@ -91,12 +91,12 @@ class DriveClient(DirectClient):
 
     def _setting(self, bucket: str, name: str) -> Answer:
         if (document := (_UNVERSIONED | self._settings(bucket).documents).get(name)) is None:
-            raise refusal(404, "NoSuchConfiguration")
+            raise refused_answer(404, "NoSuchConfiguration")
         return Answer({}, [_TIME_OF_RULES.sub(b"", document)])
 
     def _read_settings(self, bucket: str) -> BucketSettings:
         if bucket not in self._buckets():
-            raise refusal(404, "NoSuchBucket")
+            raise refused_answer(404, "NoSuchBucket")
         return self._volume.bucket_settings(bucket)
 
     def _read_versions(self, bucket: str, key: str) -> dict[str, StoredVersion]:
@@ -105,9 +105,9 @@ class DriveClient(DirectClient):
     def _begin_reading(self, bucket: str, key: str, version_id: str) -> "_Reading":
         versions = self._versions(bucket, key)
         if (stored := versions.get(version_id) or next((one for one in versions.values() if one.damage), None)) is None:
-            raise refusal(404, "NoSuchKey")
+            raise refused_answer(404, "NoSuchKey")
         if (found := self._volume.object(bucket, key, stored)) is None:
-            raise refusal(405, "MethodNotAllowed")
+            raise refused_answer(405, "MethodNotAllowed")
         return _Reading(found)
 
 
@@ -136,7 +136,7 @@ class _Reading:
         found, headers = self.object, self._headers()
         if "partNumber" in query:
             if not found.has_parts or not 0 <= (index := int(query["partNumber"]) - 1) < len(found.part_sizes):
-                raise refusal(416, "InvalidPartNumber")
+                raise refused_answer(416, "InvalidPartNumber")
             headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
             size, pieces = found.part_sizes[index], found.part(index, self._check)
         elif "Range" in asked:
