@@ -179,7 +179,7 @@ def _(original: Any, *arguments: Any) -> Any:
     return list(original(*arguments))[:1]
 
 
-@_mutant("takes a whole chunk for a short one", OrphanSweep, "_short", "garbage", "four-drives frozen-drive pause")
+@_mutant("takes a whole chunk for a short one", OrphanSweep, "_short", "garbage", "four-drives absent-disk")
 async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> Any:
     """the sweep compares with <= in place of <, so it never frees a surplus replica of a referenced chunk"""
     return await original(self, {chunk_id: (copies + 1, holders) for chunk_id, (copies, holders) in needed.items()})

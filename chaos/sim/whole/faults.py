@@ -77,13 +77,20 @@ class Faults:
 
     def pause(self) -> None:
         if processes := self._busy_server().processes():
-            victims, seconds = processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._seconds()
-            self._note("pause", f"{', '.join(map(_place, victims))} for {seconds} s")
-            for victim in victims:
-                WORLD.send_signal(victim, signal.SIGSTOP)
-            WORLD.sleep(seconds)
-            for victim in victims:
-                WORLD.send_signal(victim, signal.SIGCONT)
+            self._pause(processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._seconds())
+
+    def absent_disk(self) -> None:
+        """Pause a chunk daemon for so long that the steward may make its replicas elsewhere."""
+        if daemons := [one for one in self._busy_server().processes() if name_of(one).startswith("chunk-")]:
+            self._pause([self._rng.choice(daemons)], 20)
+
+    def _pause(self, victims: Sequence[Process], seconds: float) -> None:
+        self._note("pause", f"{', '.join(map(_place, victims))} for {seconds} s")
+        for victim in victims:
+            WORLD.send_signal(victim, signal.SIGSTOP)
+        WORLD.sleep(seconds)
+        for victim in victims:
+            WORLD.send_signal(victim, signal.SIGCONT)
 
     def restart(self, server: Server | None = None) -> None:
         """Stop a server in order."""
