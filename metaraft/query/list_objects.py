@@ -58,6 +58,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     restored_until_ms: int = 0
     ended: int = 0
     stored_id: str = ""
+    arrived_ms: int = 0
 
     @property
     def class_name(self) -> str:

@@ -62,6 +62,16 @@ class _Kept(msgspec.Struct, array_like=True):
     is_marker: bool
     null: bool
     stored_id: str = ""
+    arrived_ms: int = 0
+    latest_ms: int = 0
+    """The latest date among the versions below it that are due."""
+
+    def noncurrent_since_ms(self, version: ListedVersion) -> int:
+        """A given date counts only for a version that has one too. So an import does not make the bucket's own
+        versions expire early. Given dates can be in any order."""
+        if version.arrived_ms:
+            return max(self.created_ms, self.latest_ms, version.created_ms)
+        return self.arrived_ms or self.created_ms
 
 
 class _Position(msgspec.Struct, array_like=True):
@@ -146,9 +156,10 @@ class _Scan:
         apply checks the next one."""
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
-            since_ms = max(kept.created_ms, version.created_ms)  # a successor may have the older date of its original
+            since_ms = kept.noncurrent_since_ms(version)
             ending = self._rules.noncurrent(version.key, since_ms, kept.count - 1, size, version.tags)
             if self._propose("noncurrent", ending, version, kept.revision):
+                kept.latest_ms = max(kept.latest_ms, version.created_ms)
                 return
             if size is not None and self._rules.has_moves:
                 moves = self._rules.noncurrent_moves(version.key, since_ms, kept.count - 1, size, version.tags)
@@ -158,7 +169,13 @@ class _Scan:
             self._examine_current(version, versioning)
         count = 1 if kept is None else kept.count + 1
         self._at.kept = _Kept(
-            count, version.revision, version.created_ms, version.delete_marker, version.null, version.stored_id
+            count,
+            version.revision,
+            version.created_ms,
+            version.delete_marker,
+            version.null,
+            version.stored_id,
+            version.arrived_ms,
         )
 
     def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:

@@ -156,7 +156,7 @@ OPERATIONS: tuple[Operation, ...] = (
             "TooManyBuckets",
         ),
     ),
-    _bucket("HeadBucket", "HEAD"),
+    _bucket("HeadBucket", "HEAD", understood=("x-trilith-keeps-originals",)),
     _bucket("DeleteBucket", "DELETE", errors=("BucketNotEmpty",)),
     _bucket("GetBucketLocation", "GET", "location"),
     _bucket("GetBucketVersioning", "GET", "versioning"),

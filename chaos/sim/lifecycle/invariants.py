@@ -63,7 +63,7 @@ class Judge:
                 due = (
                     due
                     and old is not None
-                    and all(self._is_older(one, old.noncurrent_days) for one in (versions[index - 1], version))
+                    and all(self._is_older(one, old.noncurrent_days) for one in _dated(versions[index - 1], version))
                 )
             elif expiration.days:
                 due = self._is_older(version, expiration.days)
@@ -92,6 +92,13 @@ class Judge:
     def _is_older(self, one: Version | Upload, days: int | None) -> bool:
         midnight_ms = self._now_ms - self._now_ms % DAY_MS
         return days is None or self._made_ms(one) + days * DAY_MS <= midnight_ms
+
+
+def _dated(successor: Version, version: Version) -> list[Version]:
+    """The versions whose ages decide about a noncurrent version. Given dates count only for an imported version."""
+    if version.arrived_ms:
+        return [successor, version]
+    return [msgspec.structs.replace(successor, created_ms=successor.written_ms, arrived_ms=0)]
 
 
 def _applies(rule: Rule, key: str, version: Version) -> bool:

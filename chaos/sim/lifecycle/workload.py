@@ -40,7 +40,7 @@ class Workload:
         self._ids: dict[str, int] = {}
         weights: dict[Callable[[str, str], Awaitable[object]], int] = {
             self._put: 30,
-            self._import: 8,
+            self._import: 4 * (world.seed % 4),
             self._delete: 10,
             self._delete_version: 16,
             self._tag: 12,

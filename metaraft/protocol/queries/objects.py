@@ -61,6 +61,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     restored_until_ms: int = 0
     attributes: Version | None = None
     stored_id: str = ""
+    arrived_ms: int = 0
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
