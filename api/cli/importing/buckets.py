@@ -128,6 +128,7 @@ class Import:
                 only = self._due(name, known.get(name), None if changed is None else changed.get(name, {}))
                 with Inventory(self.source, name, only) as inventory:
                     try:
+                        inventory.read_keys(self.source, self.workers)
                         self._copy(inventory, _Findings(Count(), []) if only is None else known[name])
                     except TrilithError:
                         self.workers.reset()  # the jobs use the inventory
@@ -269,7 +270,10 @@ class Import:
             here = keys(self.target, name, tags=tags)
         else:
             listing = partial(list_copies, tags=tags)
-            here = ((key, found) for key in inventory.only if (found := versions_of(self.target, name, key, listing)))
+            listed = self.workers.map(
+                lambda stores, key: versions_of(stores.target, name, key, listing), inventory.only
+            )
+            here = ((key, versions) for key, versions in listed if versions)
         for each in compared(inventory, here, self.record):
             if self.tally is not None:
                 self.tally.put(name, each.key, each.counted, each.source)

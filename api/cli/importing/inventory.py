@@ -31,6 +31,7 @@ from api.cli.importing.listing import (
 from api.cli.importing.report import Names
 from api.cli.importing.scratch import Scratch
 from api.cli.importing.settings import Versioning, versioning
+from api.cli.importing.workers import Workers
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.s3.formats.replication import ACCEPTS_REPLICAS
@@ -62,7 +63,7 @@ class Inventory(Scratch):
     """
 
     def __init__(self, client: S3Client, bucket: str, only: Mapping[str, Addition | None] | None = None) -> None:
-        """List the bucket, or `only` some keys of a bucket in MinIO. Raises the errors of the source."""
+        """List the bucket. For `only` some keys in MinIO, `read_keys` does that. Raises the errors of the source."""
         super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         self.only = only
         self.bucket = bucket
@@ -77,7 +78,8 @@ class Inventory(Scratch):
             if only is None:
                 self._fill(client)
             else:
-                self._fill_keys(client, only)
+                self.state: Versioning = versioning(client, bucket) or ""
+                self.versioned, self.is_minio, self._list = bool(self.state), True, list_details
         except BaseException:
             self._database.close()
             raise
@@ -148,7 +150,7 @@ class Inventory(Scratch):
             # With versioning here, deleting a copy would bring back the copy that it replaced.
             self.notes.append(f"{self.bucket}: versioning: it is {state} at the source; enable it after the move")
             state = ""
-        self.state: Versioning = state or ("Enabled" if self._has_ids else "")
+        self.state = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is not list_objects
         if is_direct:
             return
@@ -167,12 +169,11 @@ class Inventory(Scratch):
         if from_minio and not self.is_empty:
             self._add_hidden(client)
 
-    def _fill_keys(self, client: S3Client, keys: Mapping[str, Addition | None]) -> None:
-        self.state = versioning(client, self.bucket) or ""
-        self.versioned, self.is_minio, self._list = bool(self.state), True, list_details
-        for key, addition in keys.items():
-            self._add_key(client, key, addition)
-        if self.is_empty and keys:
+    def read_keys(self, client: S3Client, workers: Workers) -> None:
+        """Ask for the keys in `only`, several at a time. Raises the errors of the source."""
+        keys = self.only or {}
+        found = dict(workers.map(lambda stores, key: self._add_key(stores.source, key, keys[key]), keys))
+        if keys and not any(found.values()):  # `is_empty` is about the whole bucket
             page = client.document(path_of(self.bucket), {"versions": "", "max-keys": "1"})
             self._count = len(page.all("Version") + page.all("DeleteMarker"))
 

@@ -3,12 +3,15 @@
 import contextlib
 import queue
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import batched
 
 from api.cli.importing.transfer import Stores
 from api.client.s3 import S3Client
 
 _WAITING_PER_THREAD = 4
+_BATCH_KEYS = 1000
 
 type Job = Callable[[Stores], None]
 
@@ -43,6 +46,19 @@ class Workers:
                     job(stores)
 
         self.submit(limited)
+
+    def map[T](self, function: Callable[[Stores, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
+        """Each key with its result, in order. Raises as `wait`."""
+        results: dict[str, T] = {}
+
+        def run(key: str, stores: Stores) -> None:
+            results[key] = function(stores, key)
+
+        for batch in batched(keys, _BATCH_KEYS, strict=False):
+            for key in batch:
+                self.submit(partial(run, key))
+            self.wait()
+            yield from ((key, results.pop(key)) for key in batch)
 
     def wait(self) -> None:
         """Wait until all jobs are done. If a job has failed, raises its error."""
