@@ -10,7 +10,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from chaos.sim.machine.scheduler import WORLD, Process, Thread, ignore, monotonic_time, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, Process, Thread, ignore, monotonic_time, numbered, replace, wall_time
 
 _module_locks: list["Lock"] = []
 """Locks that imports have made. All processes share them, so the end of a process must release them."""
@@ -76,6 +76,7 @@ def install() -> None:
     replace(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
     replace(
         threading.Thread,
+        __hash__=numbered,  # a pool joins its threads in the order of a set
         start=_start,
         join=lambda thread, timeout=None: ignore(thread.ended.wait(timeout)),
         is_alive=lambda thread: hasattr(thread, "ended") and not thread.ended.is_set(),
