@@ -4,6 +4,8 @@
 * Any other command runs as well as it can, and all that it may have changed becomes a gap.
 * Such a command may have taken another number of revisions. So the revisions jump, and no version id of the old cluster
   ever names another version. From then on a refusal or a named version may differ too, which also makes a gap.
+* A doubtful row may come from a page that is newer than the command. So a doubtful result does not show that the
+  command is a repetition, and a doubtful time does not show that the command came too late.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -24,7 +26,7 @@ from metaraft.recovery.salvage.rules import Loss, kinds_with
 from metaraft.recovery.sources import Position
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_space
-from metaraft.rows.schema import Kind, Space, space_key, version_key, versions_key
+from metaraft.rows.schema import STATE_KEY, Kind, Space, prefix, space_key, version_key, versions_key
 from metaraft.state.machine import Machine
 
 REVISIONS_SKIPPED = 1 << 36
@@ -36,13 +38,16 @@ _LARGE_SUM = encode_row(Usage(1 << 60, 1 << 60))
 
 _CERTAIN_REFUSALS = frozenset(
     {"BucketAlreadyExists", "BucketNotEmpty", "EntityAlreadyExists", "NoSuchEntity", "NoSuchKey", "ObjectLocked"}
-    | {"DeleteConflict", "PreconditionFailed", "TooLate"}
+    | {"DeleteConflict", "PreconditionFailed"}
 )
 """These depend neither on revisions nor on bookkeeping."""
 
 
 def replay(rows: Draft, entries: Iterable[Entry], repeated: Container[bytes]) -> None:
     """`repeated` has the idempotency keys of earlier commands whose results may be lost. Raises UnknownMeaning."""
+    for keys in rows.gaps.within(below(prefix(Kind.RESULTS))):
+        for key, _ in rows.scan(*keys):
+            rows.delete(key)
     machine = _CarefulMachine(rows, repeated) if rows.gaps or rows.exact_until is not None else Machine(rows)
     for entry in entries:
         if is_batch(entry.data):
@@ -143,10 +148,11 @@ class _CarefulMachine(Machine):
             skip_revisions(rows)
         if rows.exact_until is None or is_upkeep(envelope.command):
             return
+        certain = _CERTAIN_REFUSALS if STATE_KEY in rows.gaps else _CERTAIN_REFUSALS | {"TooLate"}
         if (
             is_repeated
             or unknown - _COUNTED
-            or any(one.code not in _CERTAIN_REFUSALS for one in _nested(result, Failed))
+            or any(one.code not in certain for one in _nested(result, Failed))
             or any(
                 (one.revision or revision_in(one.version_id)) > rows.exact_until
                 for one in _nested(envelope.command, Which)

@@ -158,7 +158,7 @@ def _check_rights(truth, rows):
         old, new = (ask(one, GetIdentity(key[1:].decode())) for one in (truth, rows))
         assert replace(new.key, used=None) == replace(old.key, used=None)
         if not any('"Deny","Action":"*"' in one.document for one in filter(None, (*new.policies, new.boundary))):
-            assert (new.user, new.policies, new.boundary) == (old.user, old.policies, old.boundary)
+            assert (new.user, new.policies, new.boundary) == (old.user, old.policies, old.boundary), (old, new)
     ended = sign_outs_in_force(rows, SESSION.owner)
     assert ended.has(SESSION.session, SESSION.expires_s) or ended.has_all_issued_at(2**32)
     assert not ended.has_all_issued_at(2**32 + 1)
