@@ -138,9 +138,8 @@ def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path]
     own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
     for folder in map(outer_folder, folders):
-        if folder in own or (
-            folder not in folders and os.path.exists(folder / MINIO_NAME)
-        ):  # a disk may be a whole folder
+        is_minios = folder not in folders and os.path.exists(folder / MINIO_NAME)
+        if is_minios or folder in own:  # `trilith disk add` takes a whole folder
             continue
         for one in sorted(folder.glob("*/")):
             if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
