@@ -78,9 +78,9 @@ class KeptObjects:
                 unwanted = f"{disk} still has the chunk {replica.name[1].hex()} of a deleted object"
             elif path := wanted.get(replica.name[1]):
                 zones[path].add(disk.parents[len(self._cluster.servers) > 1].name)
-                with replica.path.open("rb") as file:
-                    if os.pread(file.fileno(), replica.length, replica.offset) != self.bodies[path]:
-                        unwanted = f"{path} is corrupt in {replica.path}"
+            with replica.path.open("rb") as file:
+                if name_chunk(os.pread(file.fileno(), replica.length, replica.offset))[0] != replica.name[1]:
+                    unwanted = f"the chunk {replica.name[1].hex()} is corrupt in {replica.path}"
         if lost := [path for path in wanted.values() if not zones[path]]:
             self._cluster.transcript.end(f"durability: no drive has {lost[0]}")
         if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
