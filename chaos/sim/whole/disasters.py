@@ -25,7 +25,8 @@ def backup(cluster: Cluster) -> None:
     _stop_all(cluster)
     for lost in server.drives:
         lost.erase()
-    _type(cluster, "backup", "restore", drive.folder / "saved", server.folder, key)
+    disks = [f"--disk={cluster.new_drive(server.host, f'new-{number}').folder}" for number in range(4)]
+    _type(cluster, "backup", "restore", drive.folder / "saved", server.folder, key, *disks)
 
 
 def recovery(cluster: Cluster) -> None:
