@@ -16,7 +16,7 @@ MEANINGS = """
 --all                 | all, not only the usual part                    | settings status target
 --apis                | the number of API processes                     | backup init join server up
 --apply               | a file of `trilith apply` for each start        | autojoin server up
---bucket              | the bucket that it is limited to                | group key policy target trace user
+--bucket              | the bucket that it is limited to                | group import key policy target trace user
 --bypass              | override governance retention                   | bucket lock rm
 --ca                  | the authorities of a server                     | login notification target
 --cancel              | end the work that the command has begun         | disk replication

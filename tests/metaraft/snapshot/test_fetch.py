@@ -4,7 +4,6 @@ after a valid one the process ends with a marker."""
 import contextlib
 import errno
 import itertools
-import os
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -275,11 +274,11 @@ async def test_a_sync_that_found_the_disk_full_is_not_repeated_on_the_same_file(
 ) -> None:
     real, synced = FileSink.sync, list[FileSink]()
 
-    def sync(sink: FileSink, call: Callable[[int], None] = os.fsync) -> None:
+    def sync(sink: FileSink) -> None:
         synced.append(sink)
         if len(synced) == 1:
             raise OSError(errno.ENOSPC, "No space left on device")
-        real(sink, call)
+        real(sink)
 
     monkeypatch.setattr(FileSink, "sync", sync)
     await lagging.fetch()
