@@ -76,7 +76,7 @@ api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console
 api.console, api.s3 < api
-api.iam, api.operator < api.minio_admin < api
+api.iam, api.minio_config, api.operator < api.minio_admin < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
 api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
@@ -92,7 +92,7 @@ api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check < api.cli.metadata < api.cli.hosts
-api.cli.minio_server.ranges, api.cli.minio_server.variables < api.cli.importing, api.cli.minio_server
+api.cli.minio_server.ranges, api.minio_config < api.cli.importing, api.cli.minio_server
 api.minio_admin, api.s3.minio < api.cli.importing
 api.cli.users < api.cli.events, api.cli.importing
 api.s3.settings < api.cli.importing < api.cli.minio_server

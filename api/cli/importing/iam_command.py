@@ -9,12 +9,12 @@ import click
 from api.cli.importing.iam_creation import Creation
 from api.cli.importing.iam_export import Export, read_export
 from api.cli.importing.iam_plan import UserPlan
-from api.cli.minio_server.variables import Variables
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
 from api.client.endpoint import find
 from api.client.ports import find_operator
 from api.client.progress import shown
+from api.minio_config.variables import Variables
 from cluster.exit_codes import CommandExit
 
 

@@ -1,8 +1,8 @@
 """The buckets that `trilith server` creates at its start."""
 
-from api.cli.minio_server.variables import Variables
 from api.client.http import Client
 from api.client.paths import bucket_path
+from api.minio_config.variables import Variables
 from api.operations.names import check_bucket
 from cluster.errors import Refused, suppress_refused
 

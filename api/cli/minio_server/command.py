@@ -27,12 +27,14 @@ from api.cli.minio_server.folders import (
     needs_takeover,
     serve_as_owner,
 )
-from api.cli.minio_server.targets import given_targets, store_targets
-from api.cli.minio_server.variables import Variables
+from api.cli.minio_server.steps import store_targets
 from api.cli.options import apis_option, copies_option, shape_of
 from api.cli.output import say
 from api.client.endpoint import directory_of, local
 from api.client.http import Client
+from api.minio_config.settings import given_settings
+from api.minio_config.targets import given_targets
+from api.minio_config.variables import Variables
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
@@ -96,7 +98,7 @@ def server(
     variables = Variables(os.environ)
     given = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
     listeners = _listeners(variables, address, console_address)
-    key, values = settings.given_root_key(variables), settings.given_settings(variables)
+    key, values = settings.given_root_key(variables), given_settings(variables)
     buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
     targets = given_targets(variables)
     paths = cluster_folders(given)

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from api.cli.local.first_start import checked_root_key, root_key
-from api.cli.minio_server.variables import Variables, docker_secret
-from cluster.config import Config, S3Config
+from api.minio_config.variables import Variables, docker_secret
+from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials, write_credentials
@@ -53,36 +53,6 @@ def replace_root_key(config: Config, key: Credentials) -> None:
 def first_limits(folders: int) -> Limits:
     """A single folder is often a small tmpfs, or on the well-filled drive of a laptop, so its reserve is small."""
     return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
-
-
-def given_settings(variables: Variables) -> dict[str, Any]:
-    """The values of the settings that variables stand for, by their keys."""
-    domains = variables.items("DOMAIN")
-    values = {
-        "s3.like_minio": True,
-        "s3.region": variables.text("SITE_REGION", "REGION", "REGION_NAME"),
-        "s3.domains": domains and [*dict.fromkeys([*domains, *S3Config().domains])],
-        "s3.cors_origins": variables.items("API_CORS_ALLOW_ORIGIN"),
-        "s3.public_url": variables.text("SERVER_URL"),
-        "s3.new_bucket_encryption": variables.switch("KMS_AUTO_ENCRYPTION") and "default",
-        "compress": variables.switch("COMPRESSION_ENABLE", "COMPRESS"),
-    }
-    return {key: value for key, value in (values | _ldap(variables)).items() if value}
-
-
-def _ldap(variables: Variables) -> dict[str, Any]:
-    if variables.switch("IDENTITY_LDAP_ENABLE") is False or not (host := variables.text("IDENTITY_LDAP_SERVER_ADDR")):
-        return {}
-    starts_tls = variables.switch("IDENTITY_LDAP_SERVER_STARTTLS") or host.endswith(":389")
-    return {
-        "ldap.urls": [f"{'ldap' if starts_tls else 'ldaps'}://{host}"],
-        "ldap.bind_dn": variables.text("IDENTITY_LDAP_LOOKUP_BIND_DN"),
-        "ldap.bind_password": variables.secret("IDENTITY_LDAP_LOOKUP_BIND_PASSWORD"),
-        "ldap.user_bases": variables.items("IDENTITY_LDAP_USER_DN_SEARCH_BASE_DN", ";"),
-        "ldap.user_filter": variables.text("IDENTITY_LDAP_USER_DN_SEARCH_FILTER"),
-        "ldap.group_bases": variables.items("IDENTITY_LDAP_GROUP_SEARCH_BASE_DN", ";"),
-        "ldap.group_filter": variables.text("IDENTITY_LDAP_GROUP_SEARCH_FILTER"),
-    }
 
 
 def store_settings(config: Config, values: dict[str, Any]) -> Config:

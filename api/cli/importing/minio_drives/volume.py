@@ -16,8 +16,8 @@ from api.cli.importing.minio_drives.objects import Object, unsupported
 from api.cli.importing.minio_drives.plain_files import PlainFiles
 from api.cli.importing.minio_drives.shards import Check
 from api.cli.importing.minio_drives.stored import StoredVersion
-from api.cli.minio_server.variables import Variables, docker_secret
 from api.minio_admin.encryption import decrypt
+from api.minio_config.variables import Variables, docker_secret
 from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
 

@@ -34,15 +34,17 @@ from api.cli.local.folders.folder_set import FolderSet, require_rights
 from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.folders import check_usable
+from api.cli.minio_server.steps import store_targets
 from api.cli.minio_server.takeover import plan
 from api.cli.minio_server.takeover.closed_ports import closed_ports
 from api.cli.minio_server.takeover.losses import describe_losses, require_accepted, require_accepted_change, section
-from api.cli.minio_server.targets import given_targets, store_targets
-from api.cli.minio_server.variables import Variables
 from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
+from api.minio_config.settings import given_settings
+from api.minio_config.targets import given_targets
+from api.minio_config.variables import Variables
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
@@ -114,7 +116,7 @@ class Takeover:
         except TrilithError as error:
             found.losses.add("the settings of `mc admin config`", error.message)
         variables = Variables(stored | self.variables)
-        self._settings, self._targets = settings.given_settings(variables), given_targets(variables)
+        self._settings, self._targets = given_settings(variables), given_targets(variables)
         if unused := [name for name in variables.unused if name in stored]:
             found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
         return found

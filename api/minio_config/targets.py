@@ -2,14 +2,10 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
-from api.cli.minio_server.variables import Variables
-from api.client.endpoint import local
-from api.client.http import Client
-from cluster.config import Config
-from cluster.errors import Refused, suppress_refused
-from cluster.local.endpoints import Endpoints
+from api.minio_config.variables import Variables
+from cluster.errors import Refused
 from cluster.typed_files import read_text
 
 type Target = dict[str, str]
@@ -43,19 +39,6 @@ def given_targets(variables: Variables) -> dict[str, Target]:
                     raise Refused("BadConfig", f"two kinds of MINIO_NOTIFY_ targets have the id {name}; rename one")
                 found[name] = read(fields) | {"format": "minio"}
     return found
-
-
-def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
-    """Add the targets, or change them if they exist. Raises TrilithError."""
-    with Client(local(config, endpoints.operator)) as client:
-        for name, target in targets.items():
-            try:
-                with suppress_refused("NoSuchTarget"):
-                    client.send_json("PUT", f"/targets/{quote(name, safe='')}", target).body()
-                    continue
-                client.send_json("POST", "/targets", target | {"name": name}).body()
-            except Refused as error:
-                raise Refused(error.code, f"the MINIO_NOTIFY_ variables of {name}: {error.message}") from error
 
 
 def _webhook(fields: _Fields) -> Target:
