@@ -37,6 +37,7 @@ from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
+from api.http.networks import is_public
 from api.http.ports import PortName
 from api.iam.composition import compose_iam
 from api.iam.ldap.users import LdapUsers
@@ -237,6 +238,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
 
     def route(request: Request) -> Awaitable[Response]:
+        if request.claimed and not request.edge and not is_public(request.client):
+            data.nodes.workers.unknown_proxy = request.client, trio.current_time()
         if request.method in ("GET", "HEAD"):
             meta.expect_read(request.request_id)
         return router.handle(request)
@@ -248,7 +251,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         config.audit, config.place(config.audit.directory), name, wait_resumed=data.nodes.space.wait_resumed
     )
     data.nodes.workers.states += audit.workers
-    logins, proxies = FailedLogins(config.timings.failed_login_s), TrustedProxies(config.s3.trusted_proxies)
+    logins = FailedLogins(config.timings.failed_login_s)
+    proxies = TrustedProxies(config.s3.trusted_proxies, like_minio=config.s3.like_minio)
 
     def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
         options |= {"audit": audit.note, "origin": proxies.origin, "counters": counters, "spans": spans}

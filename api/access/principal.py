@@ -93,10 +93,9 @@ def _account(canonical_id: str, kind: Literal["root", "user", "anonymous"]) -> C
 
 
 def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys that do not depend on the dialect. `now` is the wall clock in Unix seconds. Only the socket
-    gives the address of the client."""
+    """The condition keys that do not depend on the dialect. `now` is the wall clock in Unix seconds."""
     facts: dict[str, str | tuple[str, ...]] = {
-        "aws:sourceip": request.client,
+        "aws:sourceip": (request.client, *request.claimed) if request.claimed else request.client,
         "aws:securetransport": "true" if request.scheme == "https" else "false",
         "aws:viaawsservice": "false",
         "aws:currenttime": iso_second(int(now * 1000)),

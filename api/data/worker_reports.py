@@ -40,6 +40,7 @@ class ClusterWorkers:
     removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
     lost: LostObjects | None = None  # as `steward` has found
     started_s: dict[str, float] = field(default_factory=dict)  # each on the clock of its process
+    unknown_proxies: tuple[str, ...] = ()
 
 
 async def read_workers(nodes: Nodes) -> ClusterWorkers:
@@ -69,7 +70,8 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     garbage = found[steward].garbage if epoch else None
     lost = found[steward].lost if epoch else None
     holder, started_s = steward if epoch else None, {name: one.started_s for name, one in found.items()}
-    return ClusterWorkers(by_process, holder, garbage, limited, phases, stalled, removed, lost, started_s)
+    proxies = tuple(sorted({one.unknown_proxy[0] for one in found.values() if one.unknown_proxy}))
+    return ClusterWorkers(by_process, holder, garbage, limited, phases, stalled, removed, lost, started_s, proxies)
 
 
 async def publish_workers(nodes: Nodes) -> None:

@@ -165,6 +165,8 @@ class Request(msgspec.Struct):
     """Such as `1.3`, if the client's own connection has TLS; behind a proxy it is not known."""
     edge: str = ""
     """The name of the authenticated edge that has sent the request."""
+    claimed: tuple[str, ...] = ()
+    """Further addresses that the client may have, by headers that cannot be trusted (`api.server.forwarded`)."""
 
 
 class Response(msgspec.Struct, frozen=True):

@@ -15,7 +15,19 @@ from api.native.errors import status_of
 from api.operations.object_reads import PlainChunks
 from api.origin.calls import EVICTIONS, REPORT, RegisterCalls
 from api.origin.chunks import Chunks
-from api.origin.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, FRAMES, MESSAGE_BYTES_MAX, PREFIX, TAGS, encode
+from api.origin.protocol import (
+    BODY,
+    CALL,
+    CLAIMED,
+    CLIENT,
+    CREDENTIAL,
+    ERROR,
+    FRAMES,
+    MESSAGE_BYTES_MAX,
+    PREFIX,
+    TAGS,
+    encode,
+)
 from api.origin.registry import Registry
 from cluster.errors import Refused, TrilithError
 
@@ -46,7 +58,8 @@ class EdgeGate:
         if CALL in request.headers:
             return replace(request, edge=edge)
         client, scheme, tls_version = _client(request.headers.get(CLIENT, ""))
-        return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge)
+        claimed = tuple(request.headers.get(CLAIMED, "").split())
+        return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge, claimed=claimed)
 
     def handle(self, request: Request) -> Awaitable[Response]:
         """The response to a request that was admitted."""

@@ -22,6 +22,9 @@ CREDENTIAL = PREFIX
 CLIENT = f"{PREFIX}-client"
 """Request header: the client's address, its scheme and perhaps its version of TLS, separated by spaces."""
 
+CLAIMED = f"{PREFIX}-claimed"
+"""Request header: the addresses of `Request.claimed`, separated by spaces."""
+
 FRAMES = f"{PREFIX}-frames"
 """Request header: `zstd` if the edge reads compressed chunks. Any other edge gets their content, as a client does."""
 

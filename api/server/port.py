@@ -18,7 +18,7 @@ from api.http.counters import RequestCounters
 from api.http.messages import NO_BODY, Handler, Notes, Request, Response, Returnable, parse_headers
 from api.server.connection_limits import ClientGone, ErrorResponse
 from api.server.exchanges import AsgiExchange, Exchange
-from api.server.forwarded import TrustedProxies
+from api.server.forwarded import Origin, TrustedProxies
 from api.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import OWN_WORK, current_caller
@@ -125,7 +125,7 @@ class ObjectPort:
         deadline_s: float,
         places: Places | None = None,
         audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
-        origin: Callable[[str, str, Mapping[str, str]], tuple[str, str]] = _NO_PROXIES.origin,
+        origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.origin,
         admit: Callable[[Request], Awaitable[Request]] | None = None,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,
@@ -133,8 +133,8 @@ class ObjectPort:
     ) -> None:
         """`audit` is called with each request that has ended, its status and its error code.
 
-        `origin` takes the address and scheme of the connection and the headers, and returns the client's address and
-        scheme. `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
+        `origin` takes the address and scheme of the connection and the headers.
+        `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
         constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
         request.
         """
@@ -223,12 +223,14 @@ class ObjectPort:
     def _request(self, exchange: Exchange, request_id: str, ticket: Ticket, notes: Notes) -> Request:
         headers = parse_headers(exchange.headers)
         length = None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
-        client, scheme = self._origin(exchange.peer, exchange.scheme, headers)
+        client, scheme, claimed = self._origin(exchange.peer, exchange.scheme, headers)
         body = NO_BODY if length == 0 else TimedBody(exchange, self._limits, self._counters, ticket)
         method, path, query = exchange.method, exchange.path, exchange.query
         ticket.client, deadline = client, ticket.began + self._deadline_s
         tls = exchange.tls_version if client == exchange.peer else ""
-        return Request(method, path, query, headers, body, length, client, request_id, deadline, scheme, notes, tls)
+        return Request(
+            method, path, query, headers, body, length, client, request_id, deadline, scheme, notes, tls, "", claimed
+        )
 
 
 class _Reply(msgspec.Struct):

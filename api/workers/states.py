@@ -11,6 +11,9 @@ FAILING_S = 10.0
 STUCK_S = 300.0
 """A worker is stuck after this time without progress (chosen: ten times the deadline of a call to a disk)."""
 
+UNKNOWN_PROXY_S = 86400.0
+"""How long the status names an unknown proxy after its last request (chosen)."""
+
 _ERROR_CHARACTERS_MAX = 300
 
 type Phase = Literal["starting", "serving", "waiting", "leaving"]
@@ -86,6 +89,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     lost: LostObjects | None = None
     started_s: float = 0.0
     """When an API process has started, as Unix time on its own clock."""
+    unknown_proxy: tuple[str, float] | None = None
+    """The last private address that has forwarded a request without being a trusted proxy, and the time."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))
@@ -94,6 +99,8 @@ class WorkerStates(msgspec.Struct, array_like=True):
     def encode(self) -> bytes:
         """The report for other processes."""
         self.encoded_at = now = trio.current_time()
+        if self.unknown_proxy is not None and now - self.unknown_proxy[1] > UNKNOWN_PROXY_S:
+            self.unknown_proxy = None
         for state in self.states:
             state.stuck_since = state.due_at if state.due_at is not None and now - state.due_at >= STUCK_S else None
         return msgspec.msgpack.encode(self)

@@ -223,7 +223,8 @@ async def test_s19_headers_do_not_set_what_policies_decide_by() -> None:
                 answer = await cluster.call("GET", path, headers=CLAIMS, key=None)
                 assert answer.status in (401, 403), (condition, path)
         await readers(cluster, {"IpAddress": {"aws:SourceIp": "127.0.0.1"}})
-        assert (await cluster.call("GET", "/default/k", headers=CLAIMS, key=None)).body == b"data"
+        assert (await cluster.call("GET", "/default/k", key=None)).body == b"data"
+        assert (await cluster.call("GET", "/default/k", headers=CLAIMS, key=None)).status == 403
 
 
 async def test_s19_only_a_configured_proxy_names_the_client() -> None:

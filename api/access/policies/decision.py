@@ -242,7 +242,7 @@ def decide(
 
     `arn`: `arn:aws:s3:::BUCKET`, `arn:aws:s3:::BUCKET/KEY`, `arn:aws:s3:::*` to list buckets, or that of a user, group,
     role or policy; `*` if the action has none. `context` has the request's condition keys in lower case, at least those
-    that `Policy.condition_keys` lists. `aws:sourceip` comes from the socket or a configured proxy, never from a client.
+    that `Policy.condition_keys` lists. `aws:sourceip` may have several addresses: see `Statement.is_met`.
     `bucket` is None for actions on none, and to create one; `stored` is for `Bucket.needs_object`. `initiator` is that
     of the upload that the request names.
     """

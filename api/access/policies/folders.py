@@ -35,4 +35,4 @@ def _may_exclude(statement: Statement, start: str, facts: Context) -> bool:
     if any(key.startswith("s3:existingobjecttag/") for key in statement.keys):
         return names_some or statement.except_resources
     lists_exceptions = statement.allows == statement.except_resources  # Deny with Resource, or Allow with NotResource
-    return lists_exceptions and names_some and all(condition.holds(facts) for condition in statement.conditions)
+    return lists_exceptions and names_some and statement.is_met(facts)

@@ -41,6 +41,7 @@ ELEMENTS = (
     "Condition",
 )
 
+_SOURCE_IP = "aws:sourceip"
 _FEDERATED_AT_LEVEL_2 = re.compile(r"Federated:[\w.:/~-]+", re.ASCII)
 
 
@@ -90,10 +91,19 @@ class Statement:
         matched = self.resources.matches(arn, context) or (self.arns is not None and self.arns.matches(arn, context))
         if matched is self.except_resources:
             return False
-        for condition in self.conditions:
+        if self.conditions and not self.is_met(context):
+            return False
+        return not self.needed or all(isinstance(context.get(key), str) for key in self.needed)
+
+    def is_met(self, context: Context) -> bool:
+        """Whether all conditions hold. If the client may have any of several addresses, an Allow must hold for each
+        address, and a Deny for one."""
+        if _SOURCE_IP in self.keys and isinstance(addresses := context.get(_SOURCE_IP), tuple) and addresses:
+            return (all if self.allows else any)(self.is_met({**context, _SOURCE_IP: one}) for one in addresses)
+        for condition in self.conditions:  # noqa: SIM110 - all() with a generator takes twice the time
             if not condition.holds(context):
                 return False
-        return not self.needed or all(isinstance(context.get(key), str) for key in self.needed)
+        return True
 
 
 @dataclass(frozen=True, slots=True)

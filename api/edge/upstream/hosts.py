@@ -23,6 +23,7 @@ from api.origin.protocol import (
     BODY,
     CALL,
     CALL_PATH,
+    CLAIMED,
     CLIENT,
     CREDENTIAL,
     ERROR,
@@ -219,6 +220,8 @@ class Upstream:
         elif "via" not in _signed_headers(request):
             headers["via"] += f", {via}"
         headers[CLIENT] = f"{request.client} {request.scheme} {request.tls_version}"
+        if request.claimed:
+            headers[CLAIMED] = " ".join(request.claimed)
         target = request.path + b"?" + request.query if request.query else request.path
         upload = None if request.length == 0 else request
         return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READS)

@@ -48,6 +48,7 @@ from api.operator.status import (
     packs,
     pause,
     protection,
+    proxies,
     public_url,
     quotas,
     replicas,
@@ -77,6 +78,7 @@ OF_NODES = {
     "workers": workers.read,
     "garbage": garbage.read,
     "certificates": certificates.read,
+    "proxies": proxies.read,
 }
 """The subjects that need no quorum."""
 

@@ -179,6 +179,8 @@ async def test_policies_see_the_client_as_the_edge_does_and_no_forged_header(tmp
         await allow_everybody(cluster, {"IpAddress": {"aws:SourceIp": "127.0.0.7/32"}})
         forged = {CLIENT: "127.0.0.7 https 1.3", "x-forwarded-for": "127.0.0.7", "x-forwarded-proto": "https"}
         assert (await edge.call("GET", "/default/a", key=None, source="127.0.0.7")).body == DATA
+        proxied = {"x-forwarded-for": "203.0.113.7"}
+        assert (await edge.call("GET", "/default/a", headers=proxied, key=None, source="127.0.0.7")).status == 403
         for target in (edge, cluster):
             assert (await target.call("GET", "/default/a", headers=forged, key=None)).code == "AccessDenied"
         claimed = await cluster.call("GET", "/default/a", headers={**forged, CREDENTIAL: "near:guess"}, key=None)

@@ -438,6 +438,13 @@ async def a_rewrite_outdates_a_backup_of_the_metadata(_patch):
         yield w
 
 
+@breaks("proxies", "forwarded by 127.0.0.1", "settings set s3.trusted_proxies=127.0.0.1", "advice")
+async def a_proxy_is_not_configured(_patch):
+    async with watched() as w:
+        await w.cluster.get("/objects", x_forwarded_for="203.0.113.7")
+        yield w
+
+
 @breaks("public_url", "leads only to 10.0.0.1", "settings set s3.public_url=", "advice")
 async def the_public_url_is_one_of_three_hosts(patch):
     spread(patch, {})

@@ -1,0 +1,18 @@
+"""Proxies that forward requests, but are missing in `s3.trusted_proxies`."""
+
+from ipaddress import ip_address, ip_network
+
+from api.operator.status.report import Report, Survey, listed
+
+
+def read(survey: Survey, report: Report) -> None:
+    """This is only advice, because any client can send the headers of a proxy."""
+    trusted = survey.config.s3.trusted_proxies
+    networks = [ip_network(one, strict=False) for one in trusted]
+    seen = filter(None, survey.workers.unknown_proxies)
+    if found := [one for one in seen if not any(ip_address(one) in network for network in networks)]:
+        text = (
+            f"requests are forwarded by {listed(found)}, so logs and limits see all those clients as one, and "
+            "aws:SourceIp must allow the proxy too; trust the proxy if it is yours"
+        )
+        report.add("advice", text, "settings", "set", f"s3.trusted_proxies={','.join((*trusted, *found))}")
