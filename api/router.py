@@ -1,7 +1,7 @@
 """Routes each request to the S3 or the native dialect by its authentication.
 
 The path does not decide, so a bucket may have any name that S3 allows. Requests of IAM and STS are forms without a
-path. Calls of MinIO's admin API are signed without a region.
+path. MinIO's admin API recognizes its own calls.
 
 `Authorization: Bearer` or `Basic` selects the native dialect. Everything else goes to S3: requests with a signature in
 the header or the query (even an incomplete one), forms, preflights, and all requests to a host that names a bucket.
@@ -20,7 +20,7 @@ from hypercorn.typing import HTTPScope
 
 from api.http.messages import Request, Response
 from api.iam.dialect import is_query_request
-from api.minio_admin.dialect import is_admin_call
+from api.minio_admin.dialect import AdminDialect
 from api.native.routes import TRANSACTIONS
 from api.s3.auth.signature import is_signed
 from api.s3.formats.multipart_form import is_form
@@ -54,7 +54,7 @@ class Router:
         native: Dialect,
         s3: Dialect,
         iam: Dialect,
-        admin: Dialect,
+        admin: AdminDialect,
         website: WebsiteDialect,
         domains: tuple[str, ...],
     ) -> None:
@@ -99,8 +99,10 @@ class Router:
             return self.iam
         if path == TRANSACTIONS and not self._names_bucket(headers):
             return self.native
+        if path[:7] == b"/minio/" and self._admin.serves(path, headers, names_bucket=self._names_bucket(headers)):
+            return self._admin
         if signed or self._names_bucket(headers):
-            return self._admin if path[:7] == b"/minio/" and is_admin_call(path, headers) else self.s3
+            return self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
         return self.native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self.s3
 

@@ -46,6 +46,10 @@ _ESCAPED = re.compile(r"\$\{([*?$])\}")
 POLICY_NAME = "rights"
 """The inline policy that has the rights of a user or a group."""
 
+DISABLED, DISABLED_GROUP = "DisabledUser", "DisabledGroup"
+"""The names of the inline policy of a disabled user and of a disabled group."""
+DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
+
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The same rights on each of several places."""

@@ -33,7 +33,7 @@ def compose_iam(
 ) -> IamDialect:
     """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
     of an issuer; `region` is the one that policies see."""
-    services = Services(meta, keyring, sealer, Gate(meta, keyring), now, region)
+    services = Services(meta, keyring, sealer, Gate(meta, keyring, like_minio=like_minio), now, region)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}

@@ -12,11 +12,12 @@ from typing import Any, Literal
 import msgspec
 
 from api.access.new_policies import parse_new
-from api.access.policies.minio import ADMINISTRATOR, OF_ROOT, from_minio, merged_policy
+from api.access.policies.minio import ADMINISTRATOR, OF_ROOT, as_given, from_minio, merged_policy
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.iam.entities.access_keys import add_key, change_key, delete_access_key
 from api.iam.entities.identity_policies import attach
 from api.iam.entities.users import create_user, delete_user_with_keys
+from api.minio_admin.policies import for_clients
 from api.minio_admin.request import AdminRequest, Route, Routes
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import Credentials, invalid_key, random_credentials
@@ -35,7 +36,7 @@ class _NewKey(msgspec.Struct, rename="camel"):
     description: str = ""
     policy: dict[str, Any] | None = None
     expiration: str | None = None
-    status: Literal["on", "enabled"] = "on"
+    status: Literal["", "on", "off", "enabled", "disabled"] = ""
 
 
 class _KeyChange(msgspec.Struct, rename="camel"):
@@ -75,9 +76,12 @@ async def _add(admin: AdminRequest) -> object:
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
     parent = new.target_user or _own_name(admin)
     user = chosen.access_key if parent == admin.root else parent
+    expires_ms = _expiry_ms(admin, new.expiration) or 0
+    _note_duration(admin, expires_ms)
     key = msgspec.structs.replace(
         await new_key(admin, user, chosen),
-        expires_ms=_expiry_ms(admin, new.expiration) or 0,
+        active=new.status not in ("off", "disabled"),
+        expires_ms=expires_ms,
         description=_description(new.name, new.description),
         policy=await _policy(admin, new.policy) or "",
     )
@@ -97,12 +101,14 @@ async def _update(admin: AdminRequest) -> None:
     given = admin.json(_KeyChange)
     is_like_new = given.new_secret_key or given.new_expiration or given.new_policy is not None
     action = "CreateAccessKey" if is_like_new else "UpdateAccessKey"
+    if (expires_ms := _expiry_ms(admin, given.new_expiration)) is not None:
+        _note_duration(admin, expires_ms)
     key = (await _named(admin, action)).key
     name, description = _name_and_description(key)
     change = ChangeAccessKey(
         key.access_key,
         given.new_status in ("on", "enabled") if given.new_status else None,
-        _expiry_ms(admin, given.new_expiration),
+        expires_ms,
         _description(given.new_name or name, given.new_description or description),
         await _policy(admin, given.new_policy),
         new_secret(admin, key, given.new_secret_key) if given.new_secret_key else None,
@@ -123,7 +129,8 @@ async def _info(admin: AdminRequest) -> object:
     found = await _named(admin, "ListAccessKeys")
     if not found.key.policy and _parent(admin, found.user) != _own_name(admin):
         await admin.require_for_all("GetUserPolicy", "GetGroupPolicy", "GetPolicyVersion")
-    policy = found.key.policy or merged_policy(one.document for one in found.policies)
+    own = found.key.policy
+    policy = as_given(own) if own else merged_policy(for_clients(one.document) for one in found.policies)
     return _described(admin, found) | {"policy": policy, "userType": "Service Account", "userProvider": "builtin"}
 
 
@@ -161,7 +168,7 @@ async def _named(admin: AdminRequest, action: str) -> IdentityFound:
     access_key = admin.text("accessKey")
     found = await find_key(admin, access_key)
     if found is None or not _is_service_account(admin, found):
-        await admin.require_for_all(action)
+        await admin.iam(action).authorize(admin.entity("user", _own_name(admin)))
         raise Refused("NoSuchAccessKey", f"the service account {access_key[:128]!r} does not exist")
     await admin.iam(action).authorize(admin.entity("user", found.user.name))
     return found
@@ -219,6 +226,12 @@ def _expiry_ms(admin: AdminRequest, text: str | None) -> int | None:
     if time_ms is None or 0 < time_ms <= admin.parts.iam.now() * 1000:
         raise Refused("InvalidArgument", f"the expiration {text[:40]!r} is not a time in the future")
     return max(time_ms, 0)
+
+
+def _note_duration(admin: AdminRequest, expires_ms: int) -> None:
+    """Policies can limit how long a key lasts. A key without an expiry lasts longer than any limit."""
+    seconds = int(expires_ms / 1000 - admin.parts.iam.now()) if expires_ms else 1 << 63
+    admin.facts = {**admin.facts, "svc:durationseconds": str(seconds)}
 
 
 async def _policy(admin: AdminRequest, document: dict[str, Any] | None) -> str | None:

@@ -1,9 +1,12 @@
 """The entry point of MinIO's admin API: authenticates a call, decrypts its body, and writes results and errors as JSON.
 
-The paths look like keys in a bucket `minio`. Calls are signed like S3 requests, but with an empty region, which no S3
-client sends. The body is read and decrypted only after the signature was verified.
+The paths look like keys in a bucket `minio`. Calls are signed like S3 requests, mostly with an empty region, which no
+S3 client sends. With `s3.like_minio` the path alone decides, because MinIO has no such bucket.
+
+The body is read and decrypted only after the signature was verified.
 """
 
+import re
 from collections.abc import Mapping
 from copy import replace
 from functools import cached_property
@@ -18,6 +21,7 @@ from api.access.principal import common_facts
 from api.data.buffers import BufferPool
 from api.http.messages import Request, Response
 from api.iam.dialect import BODY_BYTES_MAX
+from api.minio_admin.actions import call_facts
 from api.minio_admin.encryption import Cipher
 from api.minio_admin.request import AdminRequest, Components, Route, Routes
 from api.native.bodies import read_whole
@@ -29,6 +33,7 @@ from api.s3.protocol.errors import STATUS, s3_code
 from cluster.errors import Refused, TrilithError, suppress_refused
 
 _PATHS = (b"/minio/admin/", b"/minio/kms/")
+_CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
 _EMPTY_REGION = "//s3/aws4_request"
 _JSON = ("content-type", "application/json")
 
@@ -43,6 +48,14 @@ _ERRORS = {
     "PolicyInUse": (400, "XMinioIAMPolicyInUse"),
 }
 """The status and MinIO's code for the errors that its clients distinguish. The others have the codes of S3."""
+
+_MESSAGES = {
+    "AccessDenied": "Access Denied.",
+    "XMinioInvalidIAMCredentials": (
+        "The specified service account is not found (Specified service account does not exist)"
+    ),
+}
+"""The errors that clients recognize by their messages. The audit log has the reason of a refusal."""
 
 _COMMANDS = {
     "kms": "kms",
@@ -62,17 +75,18 @@ _COMMANDS = {
 """The command of `trilith` that replaces a call, by a part of the call's path."""
 
 
-def is_admin_call(path: bytes, headers: Mapping[str, str]) -> bool:
-    """Whether a request is meant for this API."""
-    return path.startswith(_PATHS) and _EMPTY_REGION in headers.get("authorization", "")
-
-
 class AdminDialect:
     """Handles the calls. Its methods never raise a TrilithError."""
 
     def __init__(self, parts: Components, buffers: BufferPool) -> None:
         self._parts = parts
         self._cipher = Cipher(buffers)
+
+    def serves(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
+        """Whether a request is meant for this API. `names_bucket`: its host is a bucket's."""
+        if self._parts.iam.gate.like_minio and _CALL.match(path) and not names_bucket:
+            return True
+        return path.startswith(_PATHS) and _EMPTY_REGION in headers.get("authorization", "")
 
     async def handle(self, request: Request) -> Response:
         """The response to a request, also for an error."""
@@ -82,9 +96,9 @@ class AdminDialect:
             return self.error(error, request.request_id, request.method, request.path)
 
     def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
-        """The response for an error. `mc` recognizes a missing right by the message; the audit log has the reason."""
+        """The response for an error."""
         status, code = _ERRORS.get(error.code) or (STATUS[s3_code(error)], s3_code(error))
-        message = "Access Denied." if code == "AccessDenied" else error.message
+        message = _MESSAGES.get(code, error.message)
         body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
         return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
@@ -115,7 +129,7 @@ class AdminDialect:
         call.note_answered(began)
         facts = common_facts(request, services.now()) | {"aws:requestedregion": services.region}
         query = parse_qs(request.query.decode("latin-1"))
-        result = await _run(route, AdminRequest(query, body, call, facts, self._parts))
+        result = await _run(route, AdminRequest(query, body, call, {**facts, **call_facts(name, query)}, self._parts))
         if result is None:
             return Response(route.status, length=0)
         data = msgspec.json.encode(result)
@@ -126,11 +140,12 @@ class AdminDialect:
     async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
         """The key, and the request with a body that is verified while it is read."""
         # The parser of S3 refuses an empty region and repeated parameters. The signature still covers both.
-        header = request.headers["authorization"].replace(_EMPTY_REGION, "/-/s3/aws4_request")
+        header = request.headers.get("authorization", "").replace(_EMPTY_REGION, "/-/s3/aws4_request")
         parsed = parse(replace(request, query=b"", headers={**request.headers, "authorization": header}))
         if not isinstance(parsed, ClaimV4):
             raise Refused("AccessDenied", "the call has no signature of Version 4")
-        claim, services = replace(parsed, scope=parsed.scope._replace(region="")), self._parts.iam
+        region = "" if _EMPTY_REGION in request.headers["authorization"] else parsed.scope.region
+        claim, services = replace(parsed, scope=parsed.scope._replace(region=region)), self._parts.iam
         key, verified = await match_key(
             services.keyring, claim, lambda secret: verify(claim, request, secret, services.now()), request
         )

@@ -1,8 +1,9 @@
-"""`mc admin group`."""
+"""`mc admin group`. As in MinIO, the members of a disabled group may do nothing: an inline policy denies it."""
 
 import msgspec
 
-from api.iam.entities.identity_policies import delete_inline
+from api.access.rights import DISABLED_GROUP, DISABLING_POLICY
+from api.iam.entities.identity_policies import delete_inline, put_inline
 from api.iam.entities.users import create_group, delete, set_membership
 from api.minio_admin.policies import policy_names, set_attached
 from api.minio_admin.request import AdminRequest, Route, Routes
@@ -19,6 +20,8 @@ async def _update(admin: AdminRequest) -> None:
     """Add users to a group, which is created if it is missing. Or remove users, and without any the group."""
     change = admin.json(_Members)
     name, adds = change.group, not change.is_remove
+    if not adds:
+        admin.count_as("admin:RemoveUserFromGroup")
     users = [await admin.existing("user", user) for user in dict.fromkeys(change.members or ())]
     if not adds and not users:
         await _remove(admin, name)
@@ -47,17 +50,23 @@ async def _remove(admin: AdminRequest, name: str) -> None:
 
 
 async def _set_status(admin: AdminRequest) -> None:
-    await admin.get("group", admin.text("group"))
+    name = admin.text("group")
+    found, which = await admin.existing("group", name), {"GroupName": name, "PolicyName": DISABLED_GROUP}
     if not admin.enables():
-        advice = "take its policies with `mc admin policy detach` or `trilith policy detach`"
-        raise Refused("NotImplemented", f"A group cannot be disabled; {advice}.")
+        admin.count_as("admin:DisableGroup")
+        await put_inline("group", admin.iam("PutGroupPolicy", PolicyDocument=DISABLING_POLICY, **which))
+    elif DISABLED_GROUP in found.inline:
+        await delete_inline("group", admin.iam("DeleteGroupPolicy", **which))
+    else:
+        await admin.get("group", name)
 
 
 async def _info(admin: AdminRequest) -> object:
     name = admin.text("group")
     found = await admin.get("group", name, "ListAttachedGroupPolicies")
     members = sorted(user.name for user in await admin.members(admin.entity("group", name)))
-    return {"name": name, "status": "enabled", "members": members, "policy": ",".join(policy_names(found))}
+    status = "disabled" if DISABLED_GROUP in found.inline else "enabled"
+    return {"name": name, "status": status, "members": members, "policy": ",".join(policy_names(found))}
 
 
 async def _list(admin: AdminRequest) -> object:

@@ -4,7 +4,8 @@ from functools import partial
 
 import msgspec
 
-from api.access.policies.minio import from_minio
+from api.access.new_policies import parse_new
+from api.access.policies.minio import as_given, from_minio
 from api.http.timestamps import iso_time
 from api.iam.entities.aws_policies import DOCUMENTS, OF_MINIO, aws_policy
 from api.iam.entities.identity_policies import attach, detach
@@ -15,11 +16,29 @@ from cluster.errors import Refused
 from metaraft.protocol.iam.model import AWS_ACCOUNT, POLICY_VERSIONS_MAX, Entity, Group, ManagedPolicy, User
 from metaraft.protocol.iam.queries import EntityFound, GetPolicyDocument
 
+_BUILT_IN = {
+    DOCUMENTS["consoleAdmin"][1]: ("admin:*", "kms:*", "s3:*"),
+    DOCUMENTS["diagnostics"][1]: ("admin:Prometheus admin:ServerInfo",),
+    DOCUMENTS["readonly"][1]: ("s3:GetBucketLocation s3:GetObject",),
+}
+"""The actions of each statement, for the built-in policies that MinIO writes differently."""
+
 
 class _Association(msgspec.Struct):
     policies: list[str]
     user: str = ""
     group: str = ""
+
+
+def for_clients(document: str) -> str:
+    """A stored policy as MinIO's clients read it."""
+    if document not in _BUILT_IN:
+        return as_given(document)
+    statements = [
+        {"Effect": "Allow", "Action": actions.split()} | ({"Resource": ["arn:aws:s3:::*"]} if "s3:" in actions else {})
+        for actions in _BUILT_IN[document]
+    ]
+    return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
 
 
 def policy_names(found: EntityFound) -> list[str]:
@@ -39,7 +58,10 @@ async def set_attached(admin: AdminRequest, holder: Entity, policy: ManagedPolic
 
 
 async def _put(admin: AdminRequest) -> None:
-    name, document = admin.text("name"), from_minio(admin.body)
+    name, document = (
+        admin.text("name"),
+        (await parse_new(admin.parts.iam.meta, from_minio(admin.body), "identity")).text,
+    )
     if name in DOCUMENTS and name not in OF_MINIO:
         raise _built_in(name)
     if await admin.find("policy", name) is None:
@@ -75,7 +97,7 @@ async def _remove(admin: AdminRequest) -> None:
 async def _info(admin: AdminRequest) -> object:
     policy = await _named(admin, admin.text("name"))
     await admin.iam("GetPolicyVersion").authorize(_entity(policy))
-    document = msgspec.Raw(await _document(admin, policy))
+    document = msgspec.Raw(for_clients(await _document(admin, policy)))
     if "v" not in admin.query:
         return document
     dates = {"CreateDate": iso_time(policy.created_ms), "UpdateDate": iso_time(policy.changed_ms)}
@@ -85,7 +107,7 @@ async def _info(admin: AdminRequest) -> object:
 async def _list(admin: AdminRequest) -> object:
     await admin.require_for_all("ListPolicies", "GetPolicyVersion")
     policies = [one for one in await _all(admin) if one.account != AWS_ACCOUNT or one.name in OF_MINIO]
-    return {policy.name: msgspec.Raw(await _document(admin, policy)) for policy in policies}
+    return {policy.name: msgspec.Raw(for_clients(await _document(admin, policy))) for policy in policies}
 
 
 async def _all(admin: AdminRequest) -> list[ManagedPolicy]:

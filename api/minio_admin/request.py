@@ -7,9 +7,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from copy import replace
 from dataclasses import dataclass, field
 
+import msgspec
+
 from api.access.authority import Authority
 from api.access.authorizer import Authorizer
 from api.access.call import Call
+from api.access.policies.condition_keys import CALL
 from api.access.principal import Context, Facts
 from api.iam.protocol.arns import word_for
 from api.iam.protocol.request import ITEMS_MAX, IamRequest, Services
@@ -58,6 +61,10 @@ class AdminRequest:
             raise Refused("InvalidArgument", f"the parameter {name} is missing")
         return self.query[name][0]
 
+    def count_as(self, action: str) -> None:
+        """Let a further action of MinIO allow or deny the call."""
+        self.facts = {**self.facts, CALL: (*self.facts[CALL], action)}
+
     def enables(self) -> bool:
         """The parameter `status`. Raises Refused (InvalidArgument)."""
         if (status := self.text("status")) not in ("enabled", "disabled"):
@@ -65,10 +72,11 @@ class AdminRequest:
         return status == "enabled"
 
     def json[T](self, shape: type[T]) -> T:
-        """The body. Raises Refused (InvalidArgument)."""
+        """The body, in which null counts as missing. Raises Refused (InvalidArgument)."""
         try:
-            return decode_json(self.body, shape)
-        except ValueError as error:
+            given = decode_json(self.body, dict[str, object])
+            return msgspec.convert({name: value for name, value in given.items() if value is not None}, shape)
+        except (ValueError, msgspec.ValidationError) as error:
             raise Refused("InvalidArgument", f"the body is not valid: {error}") from None
 
     def entity(self, kind: EntityKind, name: str) -> Entity:

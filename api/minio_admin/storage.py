@@ -4,12 +4,20 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from api.access.policies.minio import merged_policy
 from api.http.timestamps import iso_time
+from api.iam.entities.aws_policies import DOCUMENTS
+from api.minio_admin.policies import for_clients
 from api.minio_admin.request import AdminRequest, Route, Routes
 from api.operator.schema import ChunkdFacts, RoomFacts
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.commands.quotas import SetQuota
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
+
+_ERASURE = 2
+"""MinIO's number for the only kind of backend that it has."""
 
 type _Bytes = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -43,16 +51,11 @@ async def _get_quota(admin: AdminRequest) -> object:
 async def _usage(admin: AdminRequest) -> object:
     await admin.administer("trilith:ReadStatus")
     await admin.parts.authorizer.require("s3:ListAllMyBuckets", "", "", admin.call, admin.context)
-    owner = None if admin.call.principal.kind == "root" else admin.root
     buckets = {}
-    after: str | None = ""
-    while after is not None:
-        page = await admin.read(ListBuckets(after, owner=owner))
-        for bucket in page.buckets:
-            with suppress_refused("NoSuchBucket"):
-                usage = (await admin.read(GetUsage(bucket.name))).usage
-                buckets[bucket.name] = {"size": usage.bytes, "objectsCount": usage.objects}
-        after = page.next_after if page.more else None
+    for bucket in await _buckets(admin):
+        with suppress_refused("NoSuchBucket"):
+            usage = (await admin.read(GetUsage(bucket.name))).usage
+            buckets[bucket.name] = {"size": usage.bytes, "objectsCount": usage.objects}
     return {
         "lastUpdate": iso_time(int(admin.parts.iam.now() * 1000)),
         "bucketsCount": len(buckets),
@@ -60,6 +63,52 @@ async def _usage(admin: AdminRequest) -> object:
         "objectsTotalSize": sum(one["size"] for one in buckets.values()),
         "bucketsUsageInfo": buckets,
     }
+
+
+async def _account(admin: AdminRequest) -> object:
+    """The caller's policies, and the buckets that it may use. It needs no right."""
+    call, buckets = admin.call, []
+    principal = await admin.parts.iam.gate.caller(call)
+    for bucket in await _buckets(admin):
+        with suppress_refused("NoSuchBucket"):
+            lists, locates, writes = [
+                await admin.parts.authorizer.allows(action, ObjectName(bucket.name, key), call, admin.context)
+                for action, key in (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*"))
+            ]
+            if lists or locates or writes:
+                access = {"read": lists or locates, "write": writes}
+                entry: dict[str, object] = {
+                    "name": bucket.name,
+                    "created": iso_time(bucket.created_ms),
+                    "access": access,
+                }
+                if lists or admin.parts.iam.gate.like_minio:
+                    usage = (await admin.read(GetUsage(bucket.name))).usage
+                    entry |= {"size": usage.bytes, "objects": usage.objects}
+                buckets.append(entry)
+    caller, is_root = principal.caller, principal.kind == "root"
+    policies = [one.policy.text for one in caller.limits[-1:] or caller.identity_policies]
+    policy = merged_policy(map(for_clients, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
+    name = call.notes.access_key if is_root else principal.display_name
+    return {"AccountName": name, "Server": {"Type": _ERASURE}, "Policy": msgspec.Raw(policy), "Buckets": buckets}
+
+
+async def _buckets(admin: AdminRequest) -> list[Bucket]:
+    owner = None if admin.call.principal.kind == "root" else admin.root
+    found: list[Bucket] = []
+    after: str | None = ""
+    while after is not None:
+        page = await admin.read(ListBuckets(after, owner=owner))
+        found += page.buckets
+        after = page.next_after if page.more else None
+    return found
+
+
+async def _storage(admin: AdminRequest) -> object:
+    await admin.administer("trilith:ReadStatus")
+    status = await admin.parts.status()
+    backend = {"Type": _ERASURE, "TotalSets": [1], "DrivesPerSet": [len(status.chunkds)]}
+    return {"Disks": [*map(_drive, status.chunkds)], "Backend": backend | {"StandardSCParity": status.copies - 1}}
 
 
 async def _info(admin: AdminRequest) -> object:
@@ -116,6 +165,8 @@ def _drive(disk: ChunkdFacts) -> dict[str, object]:
 
 ROUTES: Routes = {
     "GET info": Route(_info),
+    "GET accountinfo": Route(_account),
+    "GET storageinfo": Route(_storage),
     "GET datausageinfo": Route(_usage),
     "PUT set-bucket-quota": Route(_set_quota),
     "GET get-bucket-quota": Route(_get_quota),

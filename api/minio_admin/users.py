@@ -7,7 +7,8 @@ from typing import Literal
 
 import msgspec
 
-from api.access.policies.minio import DISABLED, DISABLING_POLICY, OF_ROOT
+from api.access.policies.minio import OF_ROOT
+from api.access.rights import DISABLED, DISABLING_POLICY
 from api.iam.entities.access_keys import add_key, change_key
 from api.iam.entities.identity_policies import delete_inline, put_inline
 from api.iam.entities.users import create_user, delete_user_with_keys
@@ -24,13 +25,15 @@ _DETAILS = ("ListAttachedUserPolicies", "ListGroupsForUser")
 
 class _NewUser(msgspec.Struct, rename="camel"):
     secret_key: str
-    status: Literal["enabled", "disabled"] = "enabled"
+    status: Literal["enabled", "disabled", "on", "off"] = "enabled"
 
 
 async def _add(admin: AdminRequest) -> None:
     """Create a user, or replace its secret key and its status."""
     name, new = admin.text("accessKey"), admin.json(_NewUser)
-    owner, active = admin.entity("user", name), new.status == "enabled"
+    owner, active = admin.entity("user", name), new.status in ("enabled", "on")
+    if not active:  # before the key is deactivated
+        await admin.iam("PutUserPolicy").authorize(owner)
     if (key := await _own_key(admin, name)) is not None:
         change = ChangeAccessKey(name, active, sealed_secret=new_secret(admin, key, new.secret_key))
         await change_key(admin.iam("CreateAccessKey"), owner, change)
@@ -44,6 +47,8 @@ async def _add(admin: AdminRequest) -> None:
 
 async def _set_status(admin: AdminRequest) -> None:
     name, active = admin.text("accessKey"), admin.enables()
+    if not active:
+        admin.count_as("admin:DisableUser")
     await _set_denial(admin, name, denies=not active)
     if await _own_key(admin, name) is None:
         await admin.get("user", name)

@@ -116,6 +116,22 @@ _SAME_FOR_ALL = frozenset(_OF_THE_RESOURCE.lower().split())
 ENCRYPTION_CONTEXT = "kms:encryptioncontext:"
 """Followed by a name in the encryption context."""
 
+CALL = "trilith:call"
+"""MinIO's own actions that decide a request, such as `admin:CreateUser`. Most requests lack this key."""
+CALL_KEY = "trilith:callkey"
+"""The name of the key that a call with a `kms:` action is about."""
+
+_JWT = """
+    address aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname
+    phone_number picture preferred_username profile scope sub upn website
+"""
+
+OF_MINIO = frozenset(
+    ["aws:groups", "ldap:groups", "ldap:user", "ldap:username", "svc:durationseconds"]
+    + [f"jwt:{claim}" for claim in _JWT.split()]
+)
+"""The keys that MinIO has and AWS lacks."""
+
 SESSION_CLAIMS = ("amr", "aud", "email", "oaud", "sub")
 """The claims of a web identity that its session has, as `ISSUER:CLAIM`. A trust policy sees all claims."""
 

@@ -6,10 +6,12 @@ Source: IAM User Guide, 'Grammar of the IAM JSON policy language'. There are thr
 * `bucket`: each statement has a `Principal`, and resources of this bucket alone.
 * `trust`: of a role. Each statement has a `Principal`, and no `Resource`.
 
-Documents of version 2008-10-17, which is the default, have no variables.
+Documents of version 2008-10-17, which is the default, have no variables. The element `Dialect` marks a policy that was
+written for MinIO (`api.access.policies.minio`).
 """
 
-from collections.abc import Iterator
+import json
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
 
@@ -19,17 +21,22 @@ from api.access.policies.patterns import Context
 from api.access.policies.principals import EVERYBODY, Names, bound_name, is_reusable
 from api.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
+from metaraft.protocol.iam.model import DIALECT
 
-_ELEMENTS = ("Version", "Id", "Statement")
+_ELEMENTS = ("Version", "Id", "Statement", DIALECT)
 _VERSIONS = ("2012-10-17", "2008-10-17")
 
 
 class Policy:
     """A compiled policy. It never changes: keep it as long as the document is the same."""
 
-    def __init__(self, text: str, statements: tuple[Statement, ...], incarnations: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, text: str, statements: tuple[Statement, ...], incarnations: tuple[str, ...] = (), translation: str = ""
+    ) -> None:
         self.text = text
         """The document to store: without byte-order mark and surrounding white space."""
+        self.translation = translation
+        """The same policy without a dialect; empty if it has none."""
         self.statements = statements
         self.incarnations = incarnations
         """What it was bound to by `bind`."""
@@ -85,7 +92,7 @@ class Policy:
             else statement
             for statement in self.statements
         )
-        return Policy(self.text, statements, incarnations)
+        return Policy(self.text, statements, incarnations, self.translation)
 
 
 class _Index(dict[str, tuple[Statement, ...]]):
@@ -121,6 +128,8 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
         if not isinstance(values, list) or not values:
             raise PolicyFault("Statement: a policy has a statement, or a list of at least one")
         reader = StatementReader(kind, bucket, variables=version == "2012-10-17", level=level)
+        if DIALECT in policy:
+            return _of_minio(text, policy, values, reader)
         statements = tuple(_statement(reader, number, value) for number, value in enumerate(values, 1))
         if kind != "bucket":  # IAM requires it, S3 does not
             _require_unique_sids(statements)
@@ -128,6 +137,21 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
         detail = {"element": "Principal"} if isinstance(fault, PrincipalFault) else None
         raise Refused("MalformedPolicy", str(fault), detail=detail) from None
     return Policy(text, statements)
+
+
+def _of_minio(text: str, policy: Object, values: Sequence[object], reader: StatementReader) -> Policy:
+    from api.access.policies import minio, minio_buckets  # most clusters have no such policy
+
+    if policy[DIALECT] != "MinIO" or reader.kind == "trust":
+        raise PolicyFault(f"{DIALECT}: only identity and bucket policies have it, with the value MinIO")
+    if reader.kind == "bucket":
+        found = [minio_buckets.statement_for_s3(members(one, "the statement"), reader.bucket) for one in values]
+        numbered = [*enumerate(found, 1)]
+    else:
+        numbered = minio.translated(policy)
+    statements = tuple(_statement(reader, number, read(json.dumps(one))) for number, one in numbered)
+    plain = {"Version": policy.get("Version", _VERSIONS[1]), "Statement": [one for _, one in numbered]}
+    return Policy(text, statements, translation=json.dumps(plain, separators=(",", ":")))
 
 
 def _statement(reader: StatementReader, number: int, value: object) -> Statement:

@@ -9,7 +9,15 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 
 from api.access.policies.actions import matching_actions
-from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with, family_of, spelling_hint
+from api.access.policies.condition_keys import (
+    CALL,
+    OF_MINIO,
+    SESSION_CLAIMS,
+    SUPPLIED,
+    actions_with,
+    family_of,
+    spelling_hint,
+)
 from api.access.policies.document import Policy, place_of
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.statements import Kind, Statement, require_applicable
@@ -27,6 +35,7 @@ def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:
     found = (
         f"{place_of(statement.number, statement.sid)}: {warning}"
         for statement in policy.statements
+        if CALL not in statement.keys
         for warnings in (_of_actions(statement), _of_resources(statement), _of_keys(statement, kind, providers))
         for warning in warnings
     )
@@ -79,7 +88,7 @@ def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collecti
     if (family := family_of(key)) in SUPPLIED:
         is_idle = statement.actions.isdisjoint(actions_with(family))
         return "no request for these actions has this key" if is_idle else None
-    if key in ("ldap:username", "ldap:user"):
+    if key in OF_MINIO:
         return None
     for provider in providers:
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:

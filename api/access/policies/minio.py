@@ -1,205 +1,260 @@
-"""Converts policies that were written for MinIO to IAM policies with the same meaning. Pure."""
+"""Policies that were written for MinIO. Pure.
+
+Such a policy is stored as it was given, with the further element `"Dialect": "MinIO"`. It is translated to the
+statements of IAM when it is compiled, so decisions know only IAM's actions. A request that one of MinIO's own actions
+decides names that action in the condition key `CALL`.
+"""
 
 import json
 import re
-from collections.abc import Iterable, Mapping
-from fnmatch import fnmatchcase
+from collections.abc import Iterable, Iterator, Mapping
+from difflib import get_close_matches
 from typing import Any
 
 import msgspec
 
-from api.access.policies.actions import matching_actions
-from api.access.policies.document import parse
-from api.access.policies.faults import PolicyFault
+from api.access.policies.actions import ACTIONS, actions_of, matching_actions
+from api.access.policies.condition_keys import CALL, CALL_KEY, OF_MINIO, known_key, spelling_hint
+from api.access.policies.conditions import Condition
+from api.access.policies.faults import PolicyFault, shown
+from api.access.policies.json_text import Object, members, texts
+from api.access.policies.minio_actions import ADMINISTRATION, COVERED, OWN, PARTS, own_actions
+from api.access.policies.statements import ELEMENTS
 from cluster.errors import Refused
 from cluster.text import decode_json
+from metaraft.protocol.iam.model import DIALECT
 
 OF_ROOT = "/keys-of-root/"
 """The path of the users that stand for further keys of the root user. They have the policy `ADMINISTRATOR`."""
 ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
 
-DISABLED = "DisabledUser"
-"""The name of the inline policy of a disabled user."""
-DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
-
-_ON_VERSIONS = {
-    "s3:DeleteObject": "s3:DeleteObjectVersion",
-    "s3:DeleteObjectTagging": "s3:DeleteObjectVersionTagging",
-    "s3:GetObject": "s3:GetObjectVersion",
-    "s3:GetObjectTagging": "s3:GetObjectVersionTagging",
-    "s3:ListBucket": "s3:ListBucketVersions",
-    "s3:PutObjectTagging": "s3:PutObjectVersionTagging",
-}
-"""Maps each action that also covers versions in MinIO to the separate action that IAM has for versions."""
-
-_ALL_OBJECTS = re.compile(r"(arn:aws:s3:::[^/]+)/\*+")
-"""MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
+type Json = dict[str, Any]
 
 _VERSION = "2012-10-17"
+_EVERYTHING = {"Action": ["*", "trilith:*"], "Resource": "*"}
+_NOTHING = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}  # a policy of IAM needs a statement
 
-_ADMIN = {
-    "AddUserToGroup": "AddUserToGroup CreateGroup",
-    "AttachUserOrGroupPolicy": "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy",
-    "CreatePolicy": "CreatePolicy CreatePolicyVersion DeletePolicyVersion",
-    "CreateServiceAccount": "CreateAccessKey",
-    "CreateUser": "CreateAccessKey CreateUser",
-    "DataUsageInfo": "trilith:ReadStatus",
-    "DeletePolicy": "DeletePolicy DeletePolicyVersion",
-    "DeleteUser": "DeleteAccessKey DeleteUser",
-    "DisableUser": "PutUserPolicy UpdateAccessKey",
-    "EnableUser": "DeleteUserPolicy UpdateAccessKey",
-    "GetBucketQuota": "trilith:ReadStatus",
-    "GetGroup": "GetGroup ListAttachedGroupPolicies",
-    "GetPolicy": "GetGroupPolicy GetPolicy GetPolicyVersion GetUserPolicy",
-    "GetUser": "GetUser ListAttachedUserPolicies ListGroupsForUser",
-    "ListGroups": "ListGroups",
-    "ListServiceAccounts": "ListAccessKeys",
-    "ListUserPolicies": "GetPolicyVersion ListEntitiesForPolicy ListPolicies",
-    "ListUsers": "ListAttachedUserPolicies ListGroupsForUser ListUsers",
-    "RemoveServiceAccount": "DeleteAccessKey",
-    "RemoveUserFromGroup": "DeleteGroup RemoveUserFromGroup",
-    "ServerInfo": "trilith:ReadStatus",
-    "SetBucketQuota": "trilith:ManageQuotas",
-    "UpdatePolicyAssociation": "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy",
-    "UpdateServiceAccount": "UpdateAccessKey",
-}
-"""For each of MinIO's `admin:` actions, the actions that the same calls need here; by default they are IAM's."""
+_WHOLE_BUCKET = re.compile(r"(arn:aws:s3:::[^/]+)/\**")
+"""MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
+_ALL = re.compile(r"\*|arn:aws:s3:::\*+(/\**)?")
+_KEY = "arn:minio:kms:::"
 
-_IMPLIED = ("s3:ForceDeleteBucket", "s3:HeadBucket", "s3:Listen", "s3:PutObjectFanOut", "s3:ResetBucketReplication")
-"""The beginnings of MinIO's own actions of S3, whose requests other actions decide here."""
+_NEVER_MISSING = ("aws:referer", "aws:useragent", "s3:versionid")
+"""In MinIO, a request without one of these condition keys has the empty text as its value."""
 
 
 def from_minio(text: bytes) -> str:
-    """The IAM policy for a policy that a client of MinIO sends. Such a client shows no warning, so an action is dropped
-    only if that gives nobody more rights, and if it is not mistyped. Raises Refused (MalformedPolicy)."""
+    """The document to store for an identity policy that a client of MinIO sends. Such a client shows no warning, so a
+    mistyped name is an error. Raises Refused (MalformedPolicy)."""
     try:
-        document = decode_json(text, dict[str, Any])
-        given = msgspec.convert(_listed(document.get("Statement")), list[dict[str, Any]])
-        for statement in given:
-            ignored = ("admin:", "kms:", *(_IMPLIED if statement.get("Effect") == "Allow" else ()))
-            for action in map(str, _listed(statement.get("Action")) + _listed(statement.get("NotAction"))):
-                if not action.startswith(ignored):
-                    matching_actions(action)
-    except (ValueError, msgspec.ValidationError, PolicyFault) as error:
+        stored = marked(decode_json(text, dict[str, Any]))
+    except ValueError as error:
         raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
-    if not (converted := convert_with_administration(document)[0]):
-        raise Refused("MalformedPolicy", "the policy has no action that this server has")
-    return converted
+    for action in unknown_actions(stored):
+        hint = "".join(f"; did you mean {near}?" for near in get_close_matches(action, [*OWN, *ACTIONS], 1))
+        raise Refused("MalformedPolicy", f"the policy is not valid: there is no action {shown(action)}{hint}")
+    return stored
 
 
-def convert_with_administration(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
-    """As `convert_policy`, but `admin:` actions become the actions that the same calls need here."""
-    given = _listed(document.get("Statement"))
-    if not all(isinstance(statement, dict) for statement in given):
-        raise Refused("MalformedPolicy", "a statement of the policy is not an object")
-    text, dropped = convert_policy(document)
-    statements = json.loads(text or "{}").get("Statement", [])
-    statements += [added for statement in given for added in _administration(statement)]
-    text = json.dumps({"Version": _VERSION, "Statement": statements}) if statements else ""
-    return text, tuple(action for action in dropped if not _administration({"Action": action}))
+def marked(document: Mapping[str, Any]) -> str:
+    """The document to store for a policy of MinIO. Raises Refused (MalformedPolicy)."""
+    try:
+        policy = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
+        policy["Statement"] = [_elements(one, ELEMENTS) for one in listed(policy.get("Statement"))]
+    except PolicyFault as fault:
+        raise Refused("MalformedPolicy", f"the policy is not valid: {fault}") from None
+    return msgspec.json.encode(policy).decode()
+
+
+def as_given(stored: str) -> str:
+    """A stored policy as MinIO's clients read it."""
+    policy = json.loads(stored)
+    return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
+
+
+def unknown_actions(stored: str) -> Iterator[str]:
+    """The actions in a result of `marked` that neither MinIO nor this server has."""
+    for statement in json.loads(stored)["Statement"]:
+        for action in map(str, listed(statement.get("Action")) + listed(statement.get("NotAction"))):
+            try:
+                is_known = own_actions([action]) or matching_actions(action) or not action.startswith("kms:")
+            except PolicyFault:
+                is_known = False
+            if not is_known:
+                yield action
 
 
 def is_administrator(document: Mapping[str, Any]) -> bool:
     """Whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
-    statements = _listed(document.get("Statement"))
-    general = [one for one in statements if not one.get("Condition") and _is_about_all(one)]
-    actions = [action for one in general if one.get("Effect") == "Allow" for action in _listed(one.get("Action"))]
-    return "admin:*" in actions and "s3:*" in actions and not has_deny(document)
-
-
-def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
-    """Convert a MinIO policy to an IAM policy with the same meaning.
-
-    Returns the policy and the dropped actions, which only MinIO has (`admin:*`). The policy is an empty string if no
-    statement remains. Raises Refused (MalformedPolicy) if a part of it would have no effect here, such as a condition
-    key that only MinIO has: IAM would store it, and a Deny would be lost unnoticed.
-    """
-    statements: list[dict[str, Any]] = []
-    dropped = []
-    for statement in _listed(document.get("Statement")):
-        kept = {name: value for name, value in statement.items() if value and name != "Principal"}
-        sid = re.sub(r"[^A-Za-z0-9]", "", str(kept.pop("Sid", "")))
-        if sid and all(sid != each.get("Sid") for each in statements):
-            kept = {"Sid": sid, **kept}
-        for element in ("Action", "NotAction"):
-            if element in kept:
-                actions = _listed(kept[element])
-                kept[element] = _with_versions([action for action in actions if _is_known(action)])
-                dropped += [str(action) for action in actions if action not in kept[element]]
-        for element in ("Resource", "NotResource"):
-            if element in kept:
-                grants = (kept.get("Effect") == "Allow") == (element == "Resource")
-                kept[element] = _with_buckets(_listed(kept[element]), grants=grants)
-        if kept.get("Action") and all(action.startswith("sts:") for action in kept["Action"]):
-            kept.setdefault("Resource", ["*"])
-        if kept.get("Action") or "NotAction" in kept:
-            statements.append(kept)
-    version = document.get("Version") or _VERSION
-    text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
-    if text:
-        checked = json.dumps({"Version": version, "Statement": [*map(_applying_somewhere, statements)]})
-        checked = re.sub(r"ldap:user(name)?\b", "aws:userid", checked)  # these keys have an effect from level 4 on
-        parse(checked, "identity", level=2)  # the rules of that level refuse such parts
-    return text, tuple(dict.fromkeys(dropped))
+    if has_deny(document):
+        return False
+    general = [one for one in listed(document.get("Statement")) if not one.get("Condition") and _is_about_all(one)]
+    actions = [action for one in general for action in listed(one.get("Action"))]
+    return "*" in actions or ("admin:*" in actions and "s3:*" in actions)
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
     """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
-    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in _listed(document.get("Statement")))
+    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in listed(document.get("Statement")))
 
 
 def merged_policy(documents: Iterable[str]) -> str:
     """One document with the statements of several, to be shown."""
-    statements = [one for document in documents for one in _listed(json.loads(document)["Statement"])]
+    statements = [one for document in documents for one in listed(json.loads(document)["Statement"])]
     return json.dumps({"Version": _VERSION, "Statement": statements})
 
 
-def _administration(statement: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """A statement for the `admin:` actions that concern this server, and for denied `kms:` actions."""
-    written = [*map(str, _listed(statement.get("Action")))]
-    patterns = [action for action in written if action.startswith("admin:")]
-    matched = [own for name, own in _ADMIN.items() if any(fnmatchcase(f"admin:{name}", one) for one in patterns)]
-    actions = sorted({action if ":" in action else f"iam:{action}" for own in matched for action in own.split()})
-    if statement.get("Effect") == "Deny":
-        if len(matched) == len(_ADMIN) or (statement.get("NotAction") and _is_about_all(statement)):
-            actions = ["iam:*", "trilith:*"]  # `consoleAdmin` allows more of these than `_ADMIN` has
-        actions += [action for action in written if action.startswith("kms:")]
-    kept = {name: statement[name] for name in ("Effect", "Condition") if statement.get(name)}
-    return [kept | {"Action": actions, "Resource": ["*"]}] if actions else []
-
-
-def _is_about_all(statement: Mapping[str, Any]) -> bool:
-    resources = _listed(statement.get("Resource"))
-    return not statement.get("NotResource") and (not resources or "arn:aws:s3:::*" in resources)
-
-
-def _applying_somewhere(statement: dict[str, Any]) -> dict[str, Any]:
-    """An Allow whose actions fit none of its resources is common in MinIO, and harmless."""
-    is_harmless = statement.get("Effect") == "Allow" and "Resource" in statement
-    return statement | {"Resource": [*statement["Resource"], "*"]} if is_harmless else statement
-
-
-def _listed(value: Any) -> list[Any]:
+def listed(value: Any) -> list[Any]:
+    """An element that has no value, one value or a list, as a list."""
     return value if isinstance(value, list) else [value] if value else []
 
 
-def _with_versions(actions: list[str]) -> list[str]:
-    matched = frozenset[str]().union(*map(matching_actions, actions))
-    return actions + [added for action, added in _ON_VERSIONS.items() if action in matched and added not in matched]
+def _elements(given: object, known: tuple[str, ...]) -> Json:
+    """MinIO ignores the letter case of elements, and drops unknown ones. A mistyped `Condition` must not be dropped."""
+    if not isinstance(given, Mapping):
+        raise PolicyFault(f"{shown(given)} is not a JSON object")
+    names, found = {name.lower(): name for name in known}, {}
+    for written, value in given.items():
+        name = names.get(written.lower())
+        if name is None and (near := get_close_matches(written.lower(), names, 1, cutoff=0.75)):
+            raise PolicyFault(f"{shown(written)} is no element; did you mean {names[near[0]]}?")
+        if name in found:
+            raise PolicyFault(f"{name} is given twice")
+        if name and value:
+            found[name] = value
+    return found
 
 
-def _with_buckets(resources: list[str], *, grants: bool) -> list[str]:
-    buckets = [found[1] for resource in resources if (found := _ALL_OBJECTS.fullmatch(str(resource)))]
-    if grants:  # `*-logs` would also match the object `other/x-logs`
-        buckets = [bucket for bucket in buckets if not re.search(r"[*?]", bucket.rstrip("*"))]
-    return resources + [bucket for bucket in buckets if bucket not in resources]
+# ---- the translation of identity policies
 
 
-def _is_known(action: object) -> bool:
-    if not isinstance(action, str) or action.startswith(("admin:", "kms:")):
-        return False
-    try:
-        matching_actions(action)
-    except PolicyFault:
-        return False
-    return True
+def translated(policy: Object) -> list[tuple[int, Json]]:
+    """The statements of IAM for a policy, each with the number of its origin. Raises PolicyFault."""
+    found: list[tuple[int, Json]] = []
+    for number, value in enumerate(listed(policy["Statement"]), 1):
+        try:
+            given = members(value, "the statement", ELEMENTS)
+            if given.get("Effect") not in ("Allow", "Deny") or ("Action" in given) == ("NotAction" in given):
+                raise PolicyFault("it needs the Effect Allow or Deny, and either Action or NotAction")
+            conditions = _conditions(given.get("Condition", Object()))
+            for part in (*_of_storage(given), *_of_administration(given)):
+                both = {operator: dict(keys) for operator, keys in conditions.items()}
+                for operator, keys in part.get("Condition", {}).items():
+                    both.setdefault(operator, {}).update(keys)
+                found.append((number, {"Effect": given["Effect"], **part} | ({"Condition": both} if both else {})))
+        except PolicyFault as fault:
+            raise PolicyFault(f"statement {number}: {fault}") from None
+    if is_administrator(policy):
+        return [(1, {"Effect": "Allow", **_EVERYTHING})]
+    return found or [(1, _NOTHING)]
+
+
+def _of_storage(given: Object) -> Iterator[Json]:
+    """The statements for all actions but `admin:` and `kms:`."""
+    element = "Action" if "Action" in given else "NotAction"
+    written = texts(given[element], element)
+    actions = [one for one in written if not own_actions([one]) or (actions_of(one) and not one.startswith("kms:"))]
+    actions = [one for one in actions if not one.startswith("admin:")]
+    if "s3:GetObjectVersion" in actions and "s3:GetObject" not in actions:
+        actions.append("s3:GetObject")
+    matched = set[str]().union(*map(actions_of, actions))
+    added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    covered = matched.union(added) if element == "Action" else ACTIONS.keys() - matched.union(added)
+    if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
+        yield {"Action": actions} | (_resources(given) or {"Resource": "*"})
+    elif actions or element == "NotAction":
+        yield from _on_resources(given, {element: actions + added or [_NOTHING["Action"]]}, covered)
+    own = own_actions(written)
+    for name, action in PARTS.items():
+        is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"  # MinIO also needs s3:DeleteBucket
+        if (name in own) == (element == "Action") and action not in covered and not is_idle:
+            yield from _on_resources(given, {"Action": action, "Condition": {"StringEquals": {CALL: name}}}, {action})
+
+
+def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json]:
+    """A part of a statement with its resources. `actions` are all actions that the part covers."""
+    if len(found := _resources(given)) != 1:
+        raise PolicyFault("it needs either Resource or NotResource")
+    [(element, resources)] = found.items()
+    buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
+    with_buckets = [*dict.fromkeys(resources + buckets)]
+    if not any("*" in one.rstrip("*") or "?" in one or f"{one}/" in resources for one in buckets):
+        yield part | {element: with_buckets}
+        return
+    # The resource `*-logs` would also match the object `other/x-logs`, so actions on objects must not get it.
+    rest = {name: value for name, value in part.items() if name == "Condition"}
+    for types, patterns in ((("object",), resources), (("bucket", "none"), with_buckets)):
+        if some := sorted(one for one in actions if one.startswith("s3:") and ACTIONS[one] in types):
+            yield rest | {"Action": some, element: patterns}
+
+
+def _resources(given: Object) -> dict[str, list[str]]:
+    found = {name: texts(given[name], name) for name in ("Resource", "NotResource") if name in given}
+    for resource in (one for resources in found.values() for one in resources):
+        if resource != "*" and not re.match(r"arn:aws:(s3:::[^/]|(iam|kms|sts):)", resource):
+            raise PolicyFault(f"Resource: {shown(resource)} is not like arn:aws:s3:::BUCKET")
+    return {name: [*map(_with_variables, resources)] for name, resources in found.items()}
+
+
+def _of_administration(given: Object) -> Iterator[Json]:
+    """The statements for `admin:` and `kms:` actions. As with `trilith:` actions, `NotAction` allows none of them."""
+    denies, is_about_all = given["Effect"] == "Deny", _is_about_all(given)
+    keys = [one.removeprefix(_KEY) for one in map(str, listed(given.get("Resource"))) if one.startswith(_KEY)]
+    if "Action" in given:
+        written = texts(given["Action"], "Action")
+        general = ("admin:", "kms:") if denies or keys else "admin:"
+        own = own_actions(one for one in written if is_about_all or one.startswith(general))
+    else:
+        own = {*OWN} - own_actions(texts(given["NotAction"], "NotAction")) if denies and is_about_all else set()
+    if not (calls := sorted(one for one in own if not one.startswith("s3:"))):
+        return
+    for service in ("admin:", "kms:"):
+        if own >= own_actions([f"{service}*"]):
+            calls = [one for one in calls if not one.startswith(service)] + [f"{service}*"]
+    of_keys = {"StringLikeIfExists": {CALL_KEY: keys}} if keys else {}
+    yield _EVERYTHING | {"Condition": {"StringLike": {CALL: calls}, **of_keys}}
+    elsewhere = {one if ":" in one else f"iam:{one}" for name in own for one in ADMINISTRATION.get(name, "").split()}
+    if denies and "admin:*" in calls:
+        elsewhere = {"iam:*", "trilith:*"}
+    if elsewhere:
+        yield {"Action": sorted(elsewhere), "Resource": "*", "Condition": {"Null": {CALL: "true"}}}
+
+
+def _conditions(given: object) -> dict[str, Json]:
+    found: dict[str, Json] = {}
+
+    def add(operator: str, key: str, values: list[str]) -> None:
+        keys = found.setdefault(operator, {})
+        free = [one for one in (key, key.upper()) if one not in keys]  # IAM ignores the letter case of keys
+        if not free:
+            raise PolicyFault(f"Condition: {operator} has {shown(key)} twice")
+        keys[free[0]] = values
+
+    for operator, keys in members(given, "Condition").items():
+        if not keys:
+            raise PolicyFault(f"Condition: {operator} has no condition key")
+        for written, wanted in members(keys, f"Condition: {operator}").items():
+            if not (known_key(written, 3) or known_key(f"{written}/tag", 3) or written.lower() in OF_MINIO):
+                raise PolicyFault(f"Condition: {shown(written)} is not a condition key{spelling_hint(written)}")
+            key = "aws:username" if written == "aws:userid" else written
+            values = [*map(_with_variables, texts(wanted, f"Condition: {operator}: {key}", scalars=True))]
+            condition = Condition(operator, key, values, variables=True)
+            if_missing = in_minio = condition.holds({})
+            if condition.key in _NEVER_MISSING and operator.startswith("String"):
+                in_minio = condition.holds({condition.key: ""})
+            elif operator in ("NumericNotEquals", "DateNotEquals"):
+                in_minio = False
+            add(f"{operator}IfExists" if in_minio and not if_missing else operator, key, values)
+            if if_missing and not in_minio:
+                add("Null", key, ["false"])
+    return found
+
+
+def _with_variables(text: str) -> str:
+    """In MinIO the id of a user is its name, and what is no variable is plain text."""
+    return re.sub(r"\$(?=\{(?![^\s,'{}]+(,\s*'[^']*')?\}))", "${$}", text.replace("${aws:userid}", "${aws:username}"))
+
+
+def _is_about_all(statement: Mapping[str, Any]) -> bool:
+    resources = listed(statement.get("Resource"))
+    return not statement.get("NotResource") and (not resources or any(_ALL.fullmatch(str(one)) for one in resources))

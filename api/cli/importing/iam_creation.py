@@ -11,7 +11,9 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, unquote
 
-from api.access.policies.minio import ADMINISTRATOR, DISABLED, DISABLING_POLICY, OF_ROOT
+from api.access.policies.document import parse
+from api.access.policies.minio import ADMINISTRATOR, OF_ROOT
+from api.access.rights import DISABLED, DISABLED_GROUP, DISABLING_POLICY
 from api.cli.importing.iam_plan import PlannedKey, UserPlan
 from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
@@ -21,7 +23,7 @@ from api.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 
 _BUILT_IN = "arn:aws:iam::aws:policy/"
-_DENY_ALL = "AWSDenyAll"
+_DENY_ALL = "AWSDenyAll"  # earlier releases gave it to a disabled group
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 
@@ -69,7 +71,7 @@ class Creation:
         else:
             version = self._call("GetPolicyVersion", PolicyArn=arn, VersionId=found.value("DefaultVersionId") or "")
             stored = unquote(xml.required_child(version, "PolicyVersion").value("Document") or "")
-            if _unordered(json.loads(stored)) != _unordered(json.loads(text)):
+            if _meaning(stored) != _meaning(text):
                 raise Refused("NameTaken", "this cluster has another policy of this name")
             self.existing.append(f"policy {name}")
         self._arns[name] = arn
@@ -102,7 +104,7 @@ class Creation:
         attached = xml.required_child(self._call(f"ListAttached{kind}Policies", **which), "AttachedPolicies").children
         inline = xml.required_child(self._call(f"List{kind}Policies", **which), "PolicyNames").children
         names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
-        return not names <= {*expected, DISABLED, _DENY_ALL}
+        return not names <= {*expected, DISABLED, DISABLED_GROUP, _DENY_ALL}
 
     def _keys_of(self, user: str) -> set[str]:
         keys = xml.required_child(self._call("ListAccessKeys", UserName=user, MaxItems="1000"), "AccessKeyMetadata")
@@ -125,7 +127,7 @@ class Creation:
         else:
             self.existing.append(f"group {name}")
         if group.status != "enabled":
-            self._call("AttachGroupPolicy", GroupName=name, PolicyArn=_BUILT_IN + _DENY_ALL)
+            self._call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
         members = [member for member in group.members or () if member in self._users]
         for member in members:
             add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
@@ -178,8 +180,13 @@ def _account(access: Access) -> str:
     return "" if result is None else result.value("Account") or ""
 
 
+def _meaning(document: str) -> object:
+    """A cluster of a lower feature level has stored the translation of a policy."""
+    return _unordered(json.loads(parse(document, "identity").translation or document))
+
+
 def _unordered(value: object) -> object:
     """MinIO exports the actions and resources of a policy in another order each time."""
     if isinstance(value, dict):
-        return frozenset((name, _unordered(each)) for name, each in value.items())
+        return frozenset((name, _unordered(each)) for name, each in value.items() if name != "Sid")
     return frozenset(map(_unordered, value)) if isinstance(value, list) else value

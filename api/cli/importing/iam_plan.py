@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from api.access.policies.minio import convert_with_administration, has_deny, is_administrator
+from api.access.policies.document import parse
+from api.access.policies.minio import has_deny, is_administrator, marked, unknown_actions
 from api.cli.importing.iam_export import Export, ExportedKey
 from api.client.s3 import reason_of
 from cluster.errors import UNDECODABLE, Refused
@@ -91,13 +92,13 @@ class UserPlan:
         used = {name for mapping in mappings for names in mapping.values() for name in names}
         for name, document in export.policies.items():
             with self.attempt(f"policy {name}"):
-                text, dropped = convert_with_administration(document)
+                text = parse(marked(document), "identity").text
                 if name == "consoleAdmin" and is_administrator(document):
                     self.built_in.add(name)
                 elif name in used or name not in _BUILT_IN:
-                    self.policies |= {name: text} if text else {}
-                    if dropped:
-                        self.notes[f"in policy {name}"] = f"{', '.join(dropped)}: actions that only MinIO has"
+                    self.policies[name] = text
+                    if unknown := dict.fromkeys(unknown_actions(text)):
+                        self.notes[f"in policy {name}"] = f"{', '.join(unknown)}: actions that no request needs here"
         for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable("policy ")):
             self.notes[f"policy {name}"] = "it is attached, but MinIO does not have it either"
 
@@ -124,15 +125,13 @@ class UserPlan:
         if expires is not None:
             fields["expires"] = expires.isoformat()
         if (document := _policy_of(key)) is not None:
-            if not (text := convert_with_administration(document)[0]):
-                raise Refused("NoRights", "its policy has no action that this cluster has")
-            fields["policy"] = json.loads(text)
+            fields["policy"] = json.loads(parse(marked(document), "identity").text)
         self.keys[name] = PlannedKey(name if of_root else key.parent, fields, key.status in ("on", "enabled"), of_root)
 
     def _plan_groups(self) -> None:
         for name, group in self.export.groups.items():
             if group.status != "enabled":
-                remedy = "detach the policy AWSDenyAll from the group to enable it"
+                remedy = "`mc admin group enable` enables it"
                 self.notes[f"rights of group {name}"] = f"it is disabled, so its members may do nothing; {remedy}"
 
     def _name_external(self) -> None:

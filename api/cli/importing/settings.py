@@ -16,6 +16,7 @@ from typing import Literal
 from urllib.parse import quote
 
 from api.access.policies.document import parse as parse_policy
+from api.access.policies.minio import as_given
 from api.access.policies.public_access import is_public
 from api.cli.importing import behaviour, lifecycle
 from api.cli.importing.inventory_configurations import copy_inventories
@@ -383,7 +384,7 @@ def _value(name: str, document: bytes) -> str:
     access block is the names of the flags that are set."""
     try:
         if name == "policy":
-            return json.dumps(json.loads(document), sort_keys=True)
+            return json.dumps(json.loads(as_given(document.decode())), sort_keys=True)
         root = xml.parse(document, root_of(document))
     except (Refused, ValueError, RecursionError):
         return document.decode(errors="replace")

@@ -10,8 +10,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from api.access.policies.minio_buckets import imported_policy
 from api.cli.importing import lifecycle, notifications
 from api.cli.importing.behaviour import allows_every_origin
+from api.cli.importing.direct import DirectClient
+from api.cli.importing.listing import is_minio
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.formats.headers import KEEPS_PAST
@@ -120,6 +123,8 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
             if name in _COPYABLE and _is_set(document):
                 document, left_out = _COPYABLE[name](document)
                 found.left_out += left_out
+            if name == "policy" and (isinstance(client, DirectClient) or is_minio(client, bucket)):
+                document = imported_policy(document, bucket)
             if _is_set(document):
                 found.documents[name] = document
     if "cors" not in found.documents:

@@ -7,7 +7,7 @@ from urllib.parse import unquote
 import click
 import msgspec
 
-from api.access.rights import POLICY_NAME, Grant, policy_of, rights_in, rights_of
+from api.access.rights import DISABLED_GROUP, DISABLING_POLICY, POLICY_NAME, Grant, policy_of, rights_in, rights_of
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, client_of, reaches_cluster
 from api.cli.output import print_json
@@ -66,12 +66,14 @@ def add(
 @_name
 @click.option("--add-user", "added", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
 @click.option("--remove-user", "removed", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
+@click.option("--enabled/--disabled", default=None, help="The users of a disabled group may do nothing.")
 @takes_rights
 @reaches_cluster
 def change(
     name: str,
     added: tuple[str, ...],
     removed: tuple[str, ...],
+    enabled: bool | None,
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
@@ -82,11 +84,18 @@ def change(
     Policies that `trilith policy attach` gave it stay in force.
     """
     document = _document(directory, endpoint, **rights)
-    if not (document or added or removed):
-        raise click.UsageError("nothing to change; give --add-user, --remove-user, or --bucket and --rights")
+    if not (document or added or removed) and enabled is None:
+        raise click.UsageError(
+            "nothing to change; give --add-user, --remove-user, --disabled, or --bucket and --rights"
+        )
     with Iam(directory, endpoint) as iam:
         iam.call("GetGroup", GroupName=name)  # before a user's account is changed
+        if enabled is False:
+            iam.call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
         facts = _change(iam, name, document, added, removed)
+        if enabled and DISABLED_GROUP in _inline(iam, name):
+            iam.call("DeleteGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP)
+            facts = _facts(iam, name)
     print_json(facts) if as_json else _print(facts)
 
 

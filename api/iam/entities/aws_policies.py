@@ -10,6 +10,7 @@ from api.access.identities import compiled
 from api.access.new_policies import parse_new
 from api.access.policies.document import Policy
 from api.iam.protocol.arns import parse_policy_arn
+from api.iam.protocol.own_keys import OWN_USER
 from api.iam.protocol.request import IamRequest
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.iam.commands import CreatePolicy
@@ -34,8 +35,6 @@ _POWER_USER = {
 }
 
 _CLUSTER_READS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith:ReadTargets", "trilith:ReadUsers")
-
-_OWN_USER = ("arn:aws:iam::*:user/${aws:username}", "arn:aws:iam::*:user/*/${aws:username}")
 
 _BUCKETS = ("arn:aws:s3:::*",)
 
@@ -65,7 +64,7 @@ DOCUMENTS: dict[str, tuple[str, str]] = OF_MINIO | {
     "IAMUserChangePassword": ("Changing one's own password.", _allow("iam:ChangePassword")),
     "ManageOwnKeys": (
         "Creating, changing and deleting one's own access keys.",
-        _allow("iam:*AccessKey*", on=_OWN_USER),
+        _allow("iam:*AccessKey*", on=OWN_USER),
     ),
     "PowerUserAccess": ("Everything except changes of users, groups, roles and policies.", json.dumps(_POWER_USER)),
     "ReadOnlyAccess": (

@@ -7,6 +7,7 @@ from functools import partial
 from api.access.identities import compiled
 from api.access.policies.condition_keys import request_tag_keys
 from api.access.policies.document import EVERYTHING, Policy
+from api.access.rights import DISABLED
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import managed_policy, own_policy, read_policy, store_aws_policy
 from api.iam.protocol.arns import check_name, parse_policy_arn, word_for
@@ -39,6 +40,8 @@ async def delete_inline(kind: EntityKind, request: IamRequest) -> None:
     entity, name = request.entity(kind), request.text("PolicyName")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
+        if (kind, name) == ("user", DISABLED):  # the user gets its own rights back
+            return await request.services.gate.policies_of(entity, request.call)
         return await _freed(request, entity, name)
 
     await request.authorize(entity, given)

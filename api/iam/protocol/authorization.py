@@ -15,6 +15,7 @@ from api.access.keyring import Keyring
 from api.access.policies.decision import Caller, decide
 from api.access.policies.document import EVERYTHING, Policy
 from api.access.principal import Facts, Principal
+from api.iam.protocol.own_keys import with_own_keys
 from api.iam.protocol.rights import exceeds
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
@@ -52,7 +53,8 @@ type FindResource = Callable[[], Awaitable[Resource]]
 class Gate:
     """Decides by the rules in force."""
 
-    def __init__(self, meta: AccessMetadata, keyring: Keyring) -> None:
+    def __init__(self, meta: AccessMetadata, keyring: Keyring, *, like_minio: bool = False) -> None:
+        self.like_minio = like_minio
         self._meta = meta
         self._keyring = keyring
 
@@ -62,7 +64,8 @@ class Gate:
         async def decide_again(call: Call) -> int:
             while True:
                 revision = self._meta.access_revision
-                caller = (await self.caller(call)).caller
+                principal = await self.caller(call)
+                caller = with_own_keys(principal, facts) if self.like_minio else principal.caller
                 resource = await find()
                 if call.authority.is_unchanged(self._meta, revision):
                     _require(caller, action, resource, facts, call)

@@ -10,8 +10,10 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
 from api.access.policies.actions import ACTIONS, CLUSTER_ACTIONS, cluster_actions_in
+from api.access.policies.condition_keys import CALL
 from api.access.policies.decision import Caller
 from api.access.policies.document import EVERYTHING, Policy, parse
+from api.access.policies.minio_actions import OWN, own_actions
 from api.access.policies.patterns import Glob, Wildcard, split_arn, tokens
 from api.access.policies.statements import Statement, resource_types
 
@@ -21,6 +23,7 @@ COMPARISONS_MAX = 10_000
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MANY, _ONE = "\x00", "\x01"  # the wildcards of a pattern that another one is compared with
 
+_DECIDED_BY_CALLS = frozenset(action for action in ACTIONS if action.startswith("iam:")) | CLUSTER_ACTIONS
 
 _ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*", "Resource": "*"}}', "identity")
 
@@ -66,21 +69,30 @@ class _Rights:
         self._allowing = [
             (statement, _Patterns(patterns))
             for statement, (patterns, excepted) in pairs
-            if statement.allows and not statement.conditions and not excepted
+            if statement.allows and not excepted and (not statement.conditions or _is_outside_calls(statement))
         ]
         self._denying = [
             (statement, _Patterns(patterns), excepted)
             for statement, (patterns, excepted) in pairs
-            if not statement.allows
+            if not statement.allows and not _calls(statement)
         ]
+        self._of_calls = [statement for statement, _ in pairs if _calls(statement)]
         self._comparisons_left = COMPARISONS_MAX
 
     def lack(self, statement: Statement, resources: tuple[str, ...]) -> bool:
         """Whether they do not allow all that a statement allows on the resources."""
+        denied_calls = set[str]().union(*(_calls(one) for one in self._of_calls if not one.allows))
+        if calls := _calls(statement):
+            if calls & denied_calls:
+                return True
+            general = [one for one in self._of_calls if one.allows and len(one.conditions) == 1]
+            if not calls.difference(*map(_calls, general)):
+                return False
+        elif denied_calls and _applying(statement, resources) & _DECIDED_BY_CALLS and not _is_outside_calls(statement):
+            return True
         for resource in resources:
             wide = _VARIABLE.sub("*", resource)
-            types = resource_types(wide)
-            actions = {action for action in statement.actions if ACTIONS[action] in types}
+            actions = _applying(statement, (wide,))
             for own, patterns in self._allowing:
                 if not actions:
                     break
@@ -100,6 +112,27 @@ class _Rights:
         possible = patterns.possible(resource)
         self._comparisons_left -= len(possible)
         return self._comparisons_left >= 0 and any(_covers(pattern, resource) for pattern in possible)
+
+
+def _applying(statement: Statement, resources: Iterable[str]) -> set[str]:
+    """The actions of a statement that can apply to one of the resources."""
+    types = frozenset[str]().union(*(resource_types(_VARIABLE.sub("*", one)) for one in resources))
+    return {action for action in statement.actions if ACTIONS[action] in types}
+
+
+def _calls(statement: Statement) -> set[str]:
+    """The `admin:` and `kms:` actions of MinIO that a statement is the translation of."""
+    is_general = len(statement.actions) == len(ACTIONS) and statement.written_resources == ("*",)
+    for one in statement.conditions if is_general and not statement.except_resources else ():
+        is_plain = one.key == CALL and one.operator == "StringLike" and one.restricts
+        if is_plain and all(value in OWN or value in ("admin:*", "kms:*") for value in one.values):
+            return set() if any(value.startswith("s3:") for value in one.values) else own_actions(one.values)
+    return set()
+
+
+def _is_outside_calls(statement: Statement) -> bool:
+    """Whether its only condition is that the request is no call of MinIO's, which the caller can choose."""
+    return [(one.operator, one.key, one.values) for one in statement.conditions] == [("Null", CALL, ("true",))]
 
 
 class _Patterns:

@@ -25,11 +25,13 @@ async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]
     arns = request.listed("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
         raise invalid(f"PolicyArns has {len(arns)} policies; at most {SESSION_POLICIES_MAX} are possible")
-    documents = [(await request.policy("Policy")).text] if "Policy" in request.given else []
-    documents += [(await managed_policy(request, parse_policy_arn(arn, account))).text for arn in arns]
-    if not documents:
+    policies = [await request.policy("Policy")] if "Policy" in request.given else []
+    policies += [await managed_policy(request, parse_policy_arn(arn, account)) for arn in arns]
+    if not policies:
         return ()
-    found = [json.loads(document) for document in documents]
+    if len(policies) == 1 and policies[0].translation and len(policies[0].text) <= SESSION_CHARACTERS_MAX:
+        return (policies[0].text,)  # a translation may be much longer
+    found = [json.loads(policy.translation or policy.text) for policy in policies]
     if len(found) > 1 and any(each.get("Version") != _VERSION for each in found):
         raise invalid(f"several policies of a session must all have the Version {_VERSION}")
     statements = [statement for each in found for statement in _statements(each["Statement"])]

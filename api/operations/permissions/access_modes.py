@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from api.access.policies.acl import public_grants
 from api.access.policies.decision import Bucket as Rules
@@ -87,6 +88,7 @@ class _Document(msgspec.Struct, omit_defaults=True):
     version: str | None = msgspec.field(default=None, name="Version")
     id: str | None = msgspec.field(default=None, name="Id")
     statement: msgspec.Raw = msgspec.field(default=msgspec.Raw(b"[]"), name="Statement")
+    dialect: str | None = msgspec.field(default=None, name="Dialect")
 
 
 def _statement(mode: AccessMode, bucket: str) -> dict[str, object]:
@@ -128,7 +130,7 @@ def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
     if not statements:
         return None
     old = _Document("2012-10-17") if policy is None else msgspec.json.decode(policy, type=_Document)
-    return msgspec.json.encode(_Document(old.version, old.id, msgspec.Raw(msgspec.json.encode(statements)))).decode()
+    return msgspec.json.encode(replace(old, statement=msgspec.Raw(msgspec.json.encode(statements)))).decode()
 
 
 def _statements(document: _Document) -> list[msgspec.Raw]:

@@ -7,12 +7,13 @@ from dataclasses import dataclass
 from typing import get_args
 
 from api.access.policies.acl import canned_acl
+from api.access.policies.minio import as_given
+from api.access.policies.minio_buckets import policy_for_s3
 from api.access.policies.public_access import effective_acl, is_public
 from api.http.messages import Response
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX
 from api.s3.formats.acl import write_acl
 from api.s3.formats.headers import NEW_BUCKETS
-from api.s3.formats.minio_policies import policy_for_s3
 from api.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
@@ -58,7 +59,7 @@ class BucketRuleHandlers:
 
     async def policy(self, request: S3Request) -> Response:
         """The policy, as it was put. Raises Refused (NoSuchBucketPolicy)."""
-        policy = await self.acls.access.policy(request.bucket, request.call)
+        policy = as_given((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
     async def set_policy(self, request: S3Request) -> Response:

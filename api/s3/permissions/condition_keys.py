@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from api.access.locks import lock_facts
-from api.access.policies.condition_keys import SUPPLIED
+from api.access.policies.condition_keys import CALL, SUPPLIED
 from api.access.principal import Facts, common_facts, tag_facts
 from api.http.messages import Request
 from api.s3.formats.copy_source import parse_source
@@ -16,6 +16,7 @@ from api.s3.formats.locks import parse_lock_headers
 from api.s3.formats.originals import ORIGINAL
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.protocol.request import Signature
+from api.s3.protocol.unsupported_headers import FORCE_DELETE
 from cluster.errors import Refused
 
 _COPY_SOURCE = "x-amz-copy-source"
@@ -48,6 +49,10 @@ def request_facts(
             facts["s3:signatureage"] = str(max(0, int((now - signature.signed_at) * 1000)))
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
+    if operation in ("DeleteBucketCors", "ListenBucketNotification"):
+        facts[CALL] = f"s3:{operation}"
+    elif operation == "DeleteBucket" and headers.get(FORCE_DELETE, "false").lower() != "false":
+        facts[CALL] = "s3:ForceDeleteBucket"
     if operation in _COPIES:
         with suppress(Refused):  # the handler refuses an invalid source
             source = parse_source(headers[_COPY_SOURCE])

@@ -66,6 +66,9 @@ POLICY_CHARACTERS_MAX = 6144
 """Size of the document of a managed policy or of an access key's policy. Like IAM, this quota and the following quotas
 do not count white space."""
 
+DIALECT, DIALECT_LEVEL, DIALECT_CHARACTERS_MAX = "Dialect", 5, 20 * 1024
+"""The element that marks a policy of MinIO, the feature level that introduces it, and the size that MinIO allows."""
+
 INLINE_CHARACTERS_MAX = {"user": 2048, "group": 5120, "role": 10_240}
 """All inline policies of one user, group or role together."""
 

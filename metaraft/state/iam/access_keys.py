@@ -11,14 +11,13 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import (
     DESCRIPTION_CHARACTERS_MAX,
-    POLICY_CHARACTERS_MAX,
     AccessKey,
     Entity,
 )
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import decode_access_key
 from metaraft.rows.schema import access_key_key, successor, user_keys_key
-from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.documents import invalid_policy
 from metaraft.state.iam.writer import (
     Writer,
     changed,
@@ -44,18 +43,18 @@ KEYS_CHANGED_MAX = 1000
 _USE_TEXT_CHARACTERS_MAX = 64
 
 
-def invalid_key(key: AccessKey) -> str | None:
+def invalid_key(key: AccessKey, level: int) -> str | None:
     """Why an access key cannot be added, or None."""
     if not 0 < len(key.sealed_secret) <= SEALED_SECRET_BYTES_MAX:
         return f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes, this one {len(key.sealed_secret)}"
     if key.used is not None:
         return "a new access key has not been used"
-    return invalid_name("an access key", key.access_key, 1, ACCESS_KEY_BYTES_MAX) or _invalid_additions(key)
+    return invalid_name("an access key", key.access_key, 1, ACCESS_KEY_BYTES_MAX) or _invalid_additions(key, level)
 
 
-def _invalid_additions(key: AccessKey) -> str | None:
-    return invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX) or invalid_document(
-        (key.policy,), POLICY_CHARACTERS_MAX
+def _invalid_additions(key: AccessKey, level: int) -> str | None:
+    return invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX) or invalid_policy(
+        key.policy, level
     )
 
 
@@ -109,7 +108,7 @@ def _find_key(writer: Writer, name: str) -> AccessKey | None:
 def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
     """Add an access key to a user."""
     key = command.key
-    reason = invalid_key(key)
+    reason = invalid_key(key, writer.state.level)
     if reason is not None:
         return refused("BadUser", reason)
     user = find(writer, Entity("user", command.account, key.user))
@@ -148,7 +147,7 @@ def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> R
     names = ("active", "expires_ms", "description", "policy", "sealed_secret")
     values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
     after = msgspec.structs.replace(key, **values)
-    reason = invalid_key(msgspec.structs.replace(after, used=None))
+    reason = invalid_key(msgspec.structs.replace(after, used=None), writer.state.level)
     if reason is not None:
         return refused("BadUser", reason)
     if after == key:

@@ -2,7 +2,13 @@
 
 from collections.abc import Collection
 
-from metaraft.protocol.iam.model import WHITE_SPACE_FACTOR
+from metaraft.protocol.iam.model import (
+    DIALECT,
+    DIALECT_CHARACTERS_MAX,
+    DIALECT_LEVEL,
+    POLICY_CHARACTERS_MAX,
+    WHITE_SPACE_FACTOR,
+)
 
 _WHITE_SPACE = " \t\r\n"
 
@@ -19,3 +25,9 @@ def invalid_document(documents: Collection[str], characters_max: int) -> str | N
         return f"at most {characters_max} characters of policies are possible here, not {size}"
     size, bytes_max = sum(len(one.encode()) for one in documents), WHITE_SPACE_FACTOR * characters_max
     return None if size <= bytes_max else f"with white space at most {bytes_max} bytes are possible here, not {size}"
+
+
+def invalid_policy(document: str, level: int) -> str | None:
+    """Why the document of a managed policy or of an access key exceeds its quota, or None."""
+    is_of_minio = level >= DIALECT_LEVEL and f'"{DIALECT}"' in document
+    return invalid_document((document,), DIALECT_CHARACTERS_MAX if is_of_minio else POLICY_CHARACTERS_MAX)

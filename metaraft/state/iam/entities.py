@@ -27,7 +27,6 @@ from metaraft.protocol.iam.model import (
     DESCRIPTION_CHARACTERS_MAX,
     IGNORED_CASE_LEVEL,
     NAME_CHARACTERS_MAX,
-    POLICY_CHARACTERS_MAX,
     SESSION_S_MAX,
     SESSION_S_MIN,
     TRUST_POLICY_CHARACTERS_MAX,
@@ -59,7 +58,7 @@ from metaraft.rows.access import (
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import successor, user_key
 from metaraft.state.iam.access_keys import keys_of
-from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.documents import invalid_document, invalid_policy
 from metaraft.state.iam.policies import add_version, release_policies
 from metaraft.state.iam.users import account_in_use, drop_user, rename_user
 from metaraft.state.iam.writer import (
@@ -159,7 +158,7 @@ def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
     reason = invalid_text("a description", given.description, DESCRIPTION_CHARACTERS_MAX)
     if reason is not None:
         return refused("BadEntity", reason)
-    reason = invalid_document((command.document,), POLICY_CHARACTERS_MAX)
+    reason = invalid_policy(command.document, writer.state.level)
     if reason is not None:
         return refused("LimitExceeded", reason)
     policy = ManagedPolicy(

@@ -20,7 +20,6 @@ from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
     INLINE_CHARACTERS_MAX,
     NAME_CHARACTERS_MAX,
-    POLICY_CHARACTERS_MAX,
     POLICY_VERSIONS_MAX,
     Entity,
     Group,
@@ -40,7 +39,7 @@ from metaraft.rows.access import (
     use_key,
 )
 from metaraft.rows.spellings import stored_name
-from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.documents import invalid_document, invalid_policy
 from metaraft.state.iam.writer import Writer, changed, find, invalid_name, no_such_entity, put_entity, unchanged
 
 INLINE_POLICIES_MAX = 100
@@ -184,7 +183,7 @@ def create_policy_version(writer: Writer, space: int, command: CreatePolicyVersi
         return refused(
             "LimitExceeded", f"the policy {policy.name!r} has {POLICY_VERSIONS_MAX} versions; delete one first"
         )
-    reason = invalid_document((command.document,), POLICY_CHARACTERS_MAX)
+    reason = invalid_policy(command.document, writer.state.level)
     if reason is not None:
         return refused("LimitExceeded", reason)
     add_version(writer, policy, command.document, default=command.default)

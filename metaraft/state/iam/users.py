@@ -62,7 +62,7 @@ def _invalid_user(writer: Writer, user: User) -> str | None:
 def add_user(writer: Writer, space: int, command: AddUser) -> Result:
     """Create a user with its first access key."""
     user, key = command.user, command.key
-    reason = _invalid_user(writer, user) or invalid_key(key)
+    reason = _invalid_user(writer, user) or invalid_key(key, writer.state.level)
     if reason is None and key.user != user.name:
         reason = f"the key is of the user {key.user!r}, not {user.name!r}"
     failed = _refusal(writer, user, reason) or taken_key(writer, key) or _too_many(writer)

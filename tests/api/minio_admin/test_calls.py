@@ -1,62 +1,23 @@
 """The calls of `mc admin` change IAM, within the rights of their caller."""
 
-import hashlib
 import json
 import time
-from urllib.parse import quote, urlencode
 
 import pytest
 import trio
 
+from api.access.policies.condition_keys import CALL
 from api.http.timestamps import iso_time
-from api.minio_admin import encryption
-from api.s3.auth.signer import sign_headers
+from api.minio_admin.actions import call_facts
 from api.server.audit_log import AuditLog
-from cluster.identity import Credentials
+from cluster.config import S3Config
 from tests.api.iam.sdk import document
+from tests.api.minio_admin.client import ATTACH, DETACH, PASSWORD, Admin
 from tests.api.s3.signed_client import Client
 from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
-ATTACH, DETACH = "POST idp/builtin/policy/attach", "POST idp/builtin/policy/detach"
-PASSWORD = "long-enough"
-
-
-@pytest.fixture(autouse=True)
-def derivations(monkeypatch):
-    """Bodies stay in clear, because each key derivation takes a tenth of a second."""
-    secrets = []
-    for name in ("encrypt", "decrypt"):
-        monkeypatch.setattr(encryption, name, lambda secret, data: secrets.append(secret) or data)
-    return secrets
-
-
-class Admin:
-    def __init__(self, cluster, access=ACCESS, secret=SECRET):
-        self.cluster, self.key = cluster, Credentials(access, secret)
-
-    async def __call__(self, route, body="", expect=200, sent=None, **query):
-        method, name = route.split()
-        data = (body if isinstance(body, str) else json.dumps(body)).encode()
-        target = f"/minio/admin/v3/{name}?{urlencode(sorted(query.items()), doseq=True, quote_via=quote)}"
-        headers = {"host": "test", "x-amz-content-sha256": hashlib.sha256(data).hexdigest()}
-        headers |= sign_headers(self.key, method, target, headers, time.time(), "s3", region="")
-        response = await self.cluster.call(method, target, sent or data, headers, key=None)
-        assert response.status == expect, (route, response.body)
-        return response.json if response.body else None
-
-    async def user(self, name, *policies, secret=PASSWORD, expect=200):
-        await self("PUT add-user", {"secretKey": secret}, expect, accessKey=name)
-        if policies:
-            await self(ATTACH, {"user": name, "policies": policies})
-        return Admin(self.cluster, name, secret)
-
-    async def service_account(self, expect=200, **body):
-        made = (await self("PUT add-service-account", body, expect)).get("credentials")
-        return made and Admin(self.cluster, made["accessKey"], made["secretKey"])
-
-    async def may(self, method, path="/default/k"):
-        return (await Client(self.cluster, self.key.access_key, self.key.secret_key)(method, path)).status == 200
+pytestmark = pytest.mark.usefixtures("derivations")
 
 
 async def test_a_user_gets_a_new_secret_and_is_disabled_and_removed_with_all_keys():
@@ -137,7 +98,7 @@ async def test_every_call_needs_a_right_and_a_refusal_is_audited(monkeypatch):
         await add_ann_and_bob(cluster)
         for caller, name in ((app, "app"), (app, "key"), (Admin(cluster, "ANNKEY", ANN_SECRET), "app")):
             query = dict.fromkeys(("accessKey", "name", "group", "userOrGroup", "bucket"), name)
-            for route in cluster.apps.router._admin._routes:
+            for route in cluster.apps.router._admin._routes.keys() - {"GET accountinfo"}:
                 body = {"secretKey": PASSWORD, "group": name, "policies": [name], **json.loads(document("s3:*"))}
                 await caller(route, body, 403, status="enabled", isGroup="true", **query)
                 assert str(notes[-1].decision).startswith("denied"), route
@@ -185,6 +146,7 @@ async def test_quota_and_info_show_the_cluster_and_other_calls_name_a_command():
         assert (info["mode"], info["usage"], info["backend"]["onlineDisks"]) == ("online", {"size": 3}, 3)
         assert (await root("GET datausageinfo"))["bucketsUsageInfo"] == {"default": {"size": 3, "objectsCount": 1}}
         assert "`trilith check`" in (await root("POST heal/", expect=501))["Message"]
+        assert len((await root("GET storageinfo"))["Disks"]) == 3
         assert b"NoSuchBucket" in (await s3("GET", "/minio/admin/v3/info")).body  # a key in a bucket `minio`
 
 
@@ -192,3 +154,96 @@ async def test_below_level_4_only_a_new_secret_is_refused():
     async with running_cluster(level=3) as cluster:
         for secret, status in ((PASSWORD, 200), (PASSWORD, 200), ("another-one", 501)):
             await Admin(cluster).user("app", secret=secret, expect=status)
+
+
+def minio_policy(allowed, denied="", **more):
+    effects = [{"Effect": "Allow", "Action": allowed.split()}, {"Effect": "Deny", "Action": denied.split(), **more}]
+    return {"Version": "2012-10-17", "Statement": [one for one in effects if one["Action"]]}
+
+
+async def test_a_policy_reads_back_as_given_and_is_translated_below_level_5():
+    small = json.loads(document("s3:ListBucket", "s3:HeadBucket", resource="arn:aws:s3:::default/*", Sid="my rule"))
+    small["Statement"] = [small["Statement"]] if isinstance(small["Statement"], dict) else small["Statement"]
+    large = small | {"Statement": small["Statement"] * 150}
+    for level in (4, 5):
+        async with running_cluster(level=level) as cluster:
+            root = Admin(cluster)
+            await root("PUT add-canned-policy", large, 200 if level == 5 else 400, name="app")
+            await root("PUT add-canned-policy", small, name="app")
+            await root.user("app", "app")
+            key = await root.service_account(targetUser="app", accessKey="key", secretKey=None, policy=small)
+            assert await key.may("GET", "/default")
+            read = [
+                await root("GET info-canned-policy", name="app"),
+                (await root("GET list-canned-policies"))["app"],
+                json.loads((await root("GET info-service-account", accessKey="key"))["policy"]),
+                (await key("GET accountinfo"))["Policy"],
+            ]
+            assert [one == small for one in read] == [level == 5] * 4
+
+
+async def test_an_action_of_minio_decides_its_own_calls_and_no_others():
+    async with running_cluster() as cluster:
+        root = Admin(cluster)
+        routes = cluster.apps.router._admin._routes
+        assert [one for one in routes if not call_facts(one.split()[1], {})[CALL]] == ["GET accountinfo"]
+        await root("PUT add-canned-policy", minio_policy("admin:*", "admin:DeleteUser admin:ServerInfo"), name="most")
+        await root("PUT add-canned-policy", minio_policy("admin:CreateServiceAccount admin:EnableUser"), name="few")
+        most, few, _ = await root.user("most", "most"), await root.user("few", "few"), await root.user("app")
+        await few.service_account(targetUser="app", accessKey="key")
+        await few.user("app", secret="taken-over", expect=403)
+        await few.service_account(403, targetUser="most")
+        for status in ("disabled", "enabled"):
+            await few("PUT set-user-status", accessKey="app", status=status)
+        await most("DELETE delete-service-account", expect=204, accessKey="key")
+        await most("DELETE remove-user", expect=403, accessKey="app")
+        await most("GET info", expect=403)
+        await most("GET get-bucket-quota", bucket="default")
+        for action, status in (("admin:DeleteUser", 403), ("admin:*", 403), ("admin:ListUsers", 200)):
+            await most("PUT add-canned-policy", minio_policy(action), name=(name := f"p{len(action)}"))
+            await most(ATTACH, {"user": "app", "policies": [name]}, status)
+
+
+async def test_like_minio_users_have_their_own_keys_and_calls_may_name_a_region():
+    async with running_cluster(s3=S3Config(like_minio=True)) as cluster:
+        root = Admin(cluster)
+        assert await root("GET groups", region="eu-west-1") == []
+        assert (await root("GET unknown", expect=501, region="us-east-1"))["Code"] == "NotImplemented"
+        await Admin(cluster, secret="wrong")("GET groups", expect=403, region="us-east-1")
+        assert (await cluster.call("GET", "/minio/admin/v3/groups", key=None)).status == 403
+        assert await root.may("PUT", "/box")
+        ann, _ = await root.user("ann", "writeonly"), await root.user("bob", "writeonly")
+        await root.service_account(targetUser="bob", accessKey="of-bob")
+        job = await ann.service_account(accessKey="job")
+        assert [await job.may("PUT", "/box/k"), await job.may("GET", "/box/k")] == [True, False]
+        narrow = await job.service_account(accessKey="narrow", policy=json.loads(document("s3:GetObject")))
+        await narrow.service_account(403)
+        for caller in (ann, job):
+            assert len((await caller("GET list-service-accounts"))["accounts"]) == 2
+            await caller("POST update-service-account", {"newPolicy": {}}, 403, accessKey="narrow")
+            await caller("DELETE delete-service-account", expect=403, accessKey="of-bob")
+            await caller.service_account(403, targetUser="bob")
+            await caller.service_account(403, targetUser=ACCESS, accessKey="Ann")
+            await caller.user("bob", expect=403)
+        await job.user("ann", expect=403)
+        for name, status in (("narrow", 204), ("narrow", 404), ("ann", 404)):
+            await job("DELETE delete-service-account", expect=status, accessKey=name)
+        ann = await ann.user("ann", secret="another-one")
+        too_long = {"NumericGreaterThan": {"svc:DurationSeconds": 3600}}
+        await root(
+            "PUT add-canned-policy", minio_policy("", "admin:CreateServiceAccount", Condition=too_long), name="p"
+        )
+        await root(ATTACH, {"user": "ann", "policies": ["p"]})
+        await ann.service_account(403)
+        await ann.service_account(expiration=iso_time(int(time.time() + 3000) * 1000))
+
+
+async def test_the_members_of_a_disabled_group_may_do_nothing():
+    async with running_cluster() as cluster:
+        root = Admin(cluster)
+        app = await root.user("app", "readwrite")
+        await root("PUT update-group-members", {"group": "team", "members": ["app"]})
+        for status in ("enabled", "disabled", "disabled", "enabled"):
+            await root("PUT set-group-status", group="team", status=status)
+            assert (await root("GET group", group="team"))["status"] == status
+            assert await app.may("PUT") == (status == "enabled")

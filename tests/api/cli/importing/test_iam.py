@@ -11,7 +11,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.access.policies.minio import ADMINISTRATOR, convert_policy, convert_with_administration
+from api.access.policies.minio import ADMINISTRATOR
 from api.cli.importing.iam_export import Export, ExportedKey, read_export
 from api.cli.importing.iam_plan import UserPlan
 from api.cli.main import main
@@ -167,7 +167,7 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
         "policies": {
             "list": {"Statement": [LISTING]},
             "deny": {"Statement": [deny]},
-            "refused": {"Statement": [deny | {"Resource": "arn:aws:s3:::${jwt:sub}/*"}]},
+            "refused": {"Statement": [deny | {"Condition": {"Bool": {"s3:unknown": "true"}}}]},
         },
         "users": {name: {"secretKey": secret, "status": "disabled" if name == "off" else "enabled"} for name in names},
         "groups": {"all": {"members": names}, "few": {"members": ["member"]}, "ö": {"members": ["odd-member"]}},
@@ -228,7 +228,7 @@ async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path)
 
     def test(target):
         with S3Client(target.access, service="iam") as client:
-            document = convert_policy({"Statement": LISTING})[0]
+            document = json.dumps({"Statement": LISTING})
             call_iam(client, "CreatePolicy", PolicyName="mine", PolicyDocument=document)
             for kind, name in (("User", "ann"), ("Group", "ops")):
                 call_iam(client, f"Create{kind}", **{f"{kind}Name": name})
@@ -256,41 +256,6 @@ async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path)
 def test_a_key_that_is_dead_or_in_doubt_is_left_out(root, fields, is_loss):
     plan = UserPlan(Export(keys={"app": ExportedKey("root", "the-secret", **fields)}), root, datetime.now(UTC))
     assert (plan.keys, [*(plan.losses if is_loss else plan.notes)]) == ({}, ["key app"])
-
-
-@pytest.mark.parametrize("denied", [{"Action": "admin:*"}, {"NotAction": "s3:Get*", "Resource": "arn:aws:s3:::*"}])
-def test_a_deny_of_all_administration_covers_all_that_an_administrator_has_here(denied):
-    text, dropped = convert_with_administration({"Statement": {"Effect": "Deny", **denied}})
-    assert (json.loads(text)["Statement"][-1]["Action"], dropped) == (["iam:*", "trilith:*"], ())
-
-
-@pytest.mark.parametrize(
-    ("effect", "element", "given", "added"),
-    [
-        ("Allow", "Action", "s3:GetObject", ["s3:GetObjectVersion"]),
-        ("Deny", "Action", "s3:Del*Object", ["s3:DeleteObjectVersion"]),
-        ("Allow", "Action", "s3:Get*", []),
-        ("Allow", "Resource", "arn:aws:s3:::box/*", ["arn:aws:s3:::box"]),
-        ("Allow", "Resource", "arn:aws:s3:::box/folder/*", []),
-        ("Allow", "Resource", "arn:aws:s3:::*-logs/*", []),
-        ("Deny", "Resource", "arn:aws:s3:::*-logs/*", ["arn:aws:s3:::*-logs"]),
-    ],
-)
-def test_a_statement_covers_what_it_covers_in_minio(effect: str, element: str, given: str, added: list[str]) -> None:
-    text, _ = convert_policy({"Statement": LISTING | {"Effect": effect, element: given}})
-    assert json.loads(text)["Statement"][0][element] == [given, *added]
-
-
-def test_ids_of_statements_become_valid_and_unique() -> None:
-    text, _ = convert_policy({"Statement": [LISTING | {"Sid": sid} for sid in ("my rule-1", "myrule1", "-")]})
-    assert [each.get("Sid") for each in json.loads(text)["Statement"]] == ["myrule1", None, None]
-
-
-def test_actions_that_only_minio_has_are_left_out() -> None:
-    text, dropped = convert_policy(ASSETS["policies"]["consoleAdmin"])
-    assert [statement["Action"] for statement in json.loads(text)["Statement"]] == [["s3:*"]]
-    assert dropped == ("admin:*", "kms:*")
-    assert convert_policy(ASSETS["policies"]["diagnostics"]) == ("", ("admin:ServerInfo",))
 
 
 def test_other_files_are_refused_without_showing_their_content(tmp_path: Path) -> None:

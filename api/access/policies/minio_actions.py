@@ -1,0 +1,90 @@
+"""MinIO's actions, and the actions that the same requests need here. Pure.
+
+Sources: MinIO's documentation, 'Access Management'; the responses of MinIO 2025-01 to a user with each single action.
+"""
+
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+
+ON_VERSIONS = {
+    "s3:DeleteObject": "s3:DeleteObjectVersion",
+    "s3:DeleteObjectTagging": "s3:DeleteObjectVersionTagging",
+    "s3:GetObject": "s3:GetObjectVersion",
+    "s3:GetObjectTagging": "s3:GetObjectVersionTagging",
+    "s3:ListBucket": "s3:ListBucketVersions",
+    "s3:PutObjectTagging": "s3:PutObjectVersionTagging",
+}
+"""Maps each action that also covers versions in MinIO to the separate action that IAM has for versions."""
+
+COVERED = ON_VERSIONS | {
+    "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite s3:GetObjectAcl",
+    "s3:PutBucketPolicy": "s3:PutBucketAcl s3:PutObjectAcl",
+}
+"""All further actions of S3 that an action covers in MinIO."""
+
+_ATTACHING = "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy"
+
+ADMINISTRATION = {
+    "admin:AddUserToGroup": "AddUserToGroup CreateGroup",
+    "admin:AttachUserOrGroupPolicy": _ATTACHING,
+    "admin:CreatePolicy": "CreatePolicy CreatePolicyVersion DeletePolicyVersion",
+    "admin:CreateServiceAccount": "CreateAccessKey",
+    "admin:CreateUser": "CreateAccessKey CreateUser",
+    "admin:DataUsageInfo": "trilith:ReadStatus",
+    "admin:DeletePolicy": "DeletePolicy DeletePolicyVersion",
+    "admin:DeleteUser": "DeleteAccessKey DeleteUser",
+    "admin:DisableGroup": "PutGroupPolicy",
+    "admin:DisableUser": "PutUserPolicy UpdateAccessKey",
+    "admin:EnableGroup": "DeleteGroupPolicy",
+    "admin:EnableUser": "DeleteUserPolicy UpdateAccessKey",
+    "admin:GetBucketQuota": "trilith:ReadStatus",
+    "admin:GetGroup": "GetGroup ListAttachedGroupPolicies",
+    "admin:GetPolicy": "GetGroupPolicy GetPolicy GetPolicyVersion GetUserPolicy",
+    "admin:GetUser": "GetUser ListAttachedUserPolicies ListGroupsForUser",
+    "admin:ListGroups": "ListGroups",
+    "admin:ListServiceAccounts": "ListAccessKeys",
+    "admin:ListUserPolicies": "GetPolicyVersion ListEntitiesForPolicy ListPolicies",
+    "admin:ListUsers": "ListAttachedUserPolicies ListGroupsForUser ListUsers",
+    "admin:Prometheus": "trilith:ReadStatus",
+    "admin:RemoveServiceAccount": "DeleteAccessKey",
+    "admin:RemoveUserFromGroup": "DeleteGroup RemoveUserFromGroup",
+    "admin:ServerInfo": "trilith:ReadStatus",
+    "admin:SetBucketQuota": "trilith:ManageQuotas",
+    "admin:StorageInfo": "trilith:ReadStatus",
+    "admin:UpdatePolicyAssociation": _ATTACHING,
+    "admin:UpdateServiceAccount": "UpdateAccessKey",
+}
+"""What an action stands for outside MinIO's admin API, as in the console. Names without a service are IAM's."""
+
+PARTS = {
+    "s3:DeleteBucketCors": "s3:PutBucketCORS",
+    "s3:ForceDeleteBucket": "s3:DeleteBucket",
+    "s3:ListenBucketNotification": "s3:ListBucket",
+}
+"""Actions for only some of the requests that need an action of S3."""
+
+_OTHERS = {
+    "admin": """
+        BandwidthMonitor CancelBatchJob ConfigUpdate ConsoleLog Decommission DescribeBatchJob ExportBucketMetadata
+        ExportIAM ForceUnlock GetBucketTarget Heal ImportBucketMetadata ImportIAM InspectData KMSCreateKey KMSKeyStatus
+        LicenseInfo ListBatchJobs ListTemporaryAccounts ListTier OBDInfo Profiling Rebalance ReplicationDiff ServerTrace
+        ServerUpdate ServiceFreeze ServiceRestart ServiceStop SetBucketTarget SetTier SiteReplicationAdd
+        SiteReplicationDisable SiteReplicationInfo SiteReplicationOperation SiteReplicationRemove SiteReplicationResync
+        StartBatchJob TopLocksInfo
+    """,
+    "kms": """
+        API AssignPolicy AuditLog CreateKey DeleteIdentity DeleteKey DeletePolicy DescribeIdentity DescribePolicy
+        DescribeSelfIdentity ErrorLog GetPolicy ImportKey KeyStatus ListIdentities ListKeys ListPolicies Metrics
+        SetPolicy Status Version
+    """,
+    "s3": "HeadBucket ListenNotification PutObjectFanOut ResetBucketReplicationState",
+}
+
+OWN = (*ADMINISTRATION, *PARTS, *(f"{service}:{name}" for service, names in _OTHERS.items() for name in names.split()))
+"""All actions that only MinIO has."""
+
+
+def own_actions(patterns: Iterable[str]) -> set[str]:
+    """The actions of `OWN` that strings of `Action` match."""
+    lower = [pattern.lower() for pattern in patterns if "[" not in pattern]
+    return {name for name in OWN for pattern in lower if fnmatchcase(name.lower(), pattern)}

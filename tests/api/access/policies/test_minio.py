@@ -1,0 +1,145 @@
+"""A policy of MinIO means what it means there. The expected values of S3's actions are those of MinIO 2025-01."""
+
+import json
+
+import pytest
+
+from api.access.policies.condition_keys import CALL, CALL_KEY
+from api.access.policies.decision import Attached, Bucket, Caller, decide
+from api.access.policies.document import parse
+from api.access.policies.minio import as_given, from_minio
+from api.access.policies.minio_actions import OWN
+from api.access.policies.minio_buckets import imported_policy, policy_for_s3
+from cluster.errors import Refused
+
+ARN = "arn:aws:s3:::"
+REQUESTS = {
+    "get": ("s3:GetObject", "x-logs/ann/k", {}),
+    "version": ("s3:GetObjectVersion", "x-logs/ann/k", {"s3:versionid": "1"}),
+    "other": ("s3:GetObject", "other/x-logs", {}),
+    "list": ("s3:ListBucket", "x-logs", {}),
+    "listen": ("s3:ListBucket", "x-logs", {CALL: "s3:ListenBucketNotification"}),
+    "acl": ("s3:GetBucketAcl", "x-logs", {}),
+    "remove": ("s3:DeleteBucket", "x-logs", {}),
+    "force": ("s3:DeleteBucket", "x-logs", {CALL: "s3:ForceDeleteBucket"}),
+    "cors": ("s3:PutBucketCORS", "x-logs", {}),
+    "uncors": ("s3:PutBucketCORS", "x-logs", {CALL: "s3:DeleteBucketCors"}),
+    "info": ("trilith:ReadStatus", "", {CALL: ("admin:ServerInfo",)}),
+    "status": ("trilith:ReadStatus", "", {}),
+    "key": ("trilith:ManageNamedKeys", "", {CALL: ("kms:CreateKey",), CALL_KEY: "app-1"}),
+}
+
+
+def rule(actions, resource="*", **more):
+    return {"Effect": "Allow", "Action": actions.split(), "Resource": [ARN + resource], **more}
+
+
+def text(*statements):
+    return json.dumps({"Version": "2012-10-17", "Statement": statements}).encode()
+
+
+def user(*documents):
+    policies = tuple(Attached("", parse(one, "identity")) for one in documents)
+    return Caller("user", "root", "1", identity_policies=policies, facts={"aws:username": "ann", "jwt:upn": "ann"})
+
+
+def allowed(caller, bucket=None):
+    return {
+        name
+        for name, (action, path, facts) in REQUESTS.items()
+        if decide(caller, action, ARN + path if path else "*", facts, bucket).allowed
+    }
+
+
+@pytest.mark.parametrize(
+    ("statement", "covered"),
+    [
+        (rule("s3:GetObject"), "get version other"),
+        (rule("s3:GetObjectVersion"), "get version other"),
+        (rule("s3:GetBucketPolicy"), "acl"),
+        (rule("s3:HeadBucket s3:PutObjectFanOut"), ""),
+        (rule("s3:ListenBucketNotification s3:DeleteBucketCors"), "listen uncors"),
+        (rule("s3:GetObject", "x-logs"), ""),
+        (rule("s3:Get*", "x-logs/"), "acl"),
+        (rule("s3:Get*", "x-logs/*"), "get version acl"),
+        (rule("s3:Get*", "*-logs/*"), "get version acl"),
+        (rule("s3:*", "x-logs/${aws:userid}/*"), "get version"),
+        (rule("s3:*", "x-logs/${jwt:upn}/*"), "get version"),
+        (rule("s3:*", "x-logs/${"), ""),
+        (rule("s3:*", Condition={"StringNotEquals": {"s3:versionid": ""}}), "version"),
+        (rule("s3:GetObject", Condition={"StringEquals": {"aws:Referer": ""}}), "get version other"),
+        (rule("s3:*", Condition={"StringEquals": {"aws:userid": "bob", "aws:username": "ann"}}), ""),
+        (rule("s3:*", Condition={"NumericNotEquals": {"s3:max-keys": 5}}), ""),
+        (rule("s3:*", Condition={"ForAnyValue:StringEquals": {"ldap:groups": "a"}}), ""),
+        (rule("admin:Prometheus"), "status"),
+        (rule("admin:ServerInfo", "any"), "info status"),
+        (rule("kms:*", Resource=["arn:minio:kms:::app-*"]), "key"),
+        (rule("kms:*", Resource=["arn:minio:kms:::other"]), ""),
+        (rule("*"), " ".join(REQUESTS)),
+    ],
+)
+def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
+    stored = from_minio(text(statement))
+    assert json.loads(as_given(stored))["Statement"] == [statement]
+    assert allowed(user(stored)) == allowed(user(parse(stored, "identity").translation)) == {*covered.split()}
+    denying = user(from_minio(text(rule("*"))), from_minio(text(statement | {"Effect": "Deny"})))
+    assert REQUESTS.keys() - allowed(denying) == {*covered.split()}
+
+
+def test_a_forced_delete_can_be_denied_alone():
+    stored = from_minio(text(rule("s3:DeleteBucket"), rule("s3:ForceDeleteBucket", Effect="Deny")))
+    assert allowed(user(stored)) == {"remove"}
+
+
+def test_not_action_denies_administration_and_never_allows_it():
+    others = {"Effect": "Allow", "NotAction": "s3:GetObject", "Resource": ARN + "*"}
+    assert REQUESTS.keys() - allowed(user(from_minio(text(others)))) == {
+        "get",
+        "version",
+        "other",
+        "info",
+        "status",
+        "key",
+    }
+    assert allowed(user(from_minio(text(rule("*"), others | {"Effect": "Deny"})))) == {"get", "version", "other"}
+
+
+def test_all_actions_of_minio_and_its_loose_spellings_are_stored():
+    loose = {"effect": "Allow", "action": "s3:GetObject", "resource": ARN + "other/*", "Sid": "a b", "Comment": "c"}
+    assert allowed(user(from_minio(text(loose, loose, rule(" ".join(OWN), Effect="Deny"))))) == {"other"}
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        *({"Action": one} for one in ("admin:DeleteUsers", "kms:CreateKeys", "s3:GetObjects", "amdin:*", 1, [{}], [])),
+        *({"Resource": one} for one in ("box/*", "arn:aws:s3::box/*", "arn:aws:s3:::/box", [], [[]])),
+        *({"Condition": one} for one in ({"Bool": {"aws:SecureTransprt": "true"}}, {"Boll": {"aws:userid": "a"}}, 1)),
+        {"Conditions": {"Bool": {"aws:SecureTransport": "true"}}},
+        {"Effect": "deny"},
+        {"effect": "Allow"},
+    ],
+)
+def test_a_mistyped_deny_is_refused(fault):
+    with pytest.raises(Refused) as refused:
+        user(from_minio(text(rule("admin:*"), rule("s3:*", Effect="Deny") | fault)))
+    assert refused.value.code == "MalformedPolicy"
+
+
+def bucket_with(document):
+    return Bucket("root", "1", parse(document, "bucket", "x-logs"))
+
+
+def test_a_bucket_policy_of_minio_reads_back_as_given():
+    given = text(rule("s3:GetObject", "x-*/*", Principal="*"), rule("s3:HeadBucket", Principal="*"))
+    stored = policy_for_s3(given, "x-logs")
+    assert json.loads(as_given(stored.decode())) == json.loads(given)
+    assert allowed(Caller(), bucket_with(stored)) == {"get"}
+
+
+def test_an_imported_bucket_policy_with_a_deny_neither_gives_nor_takes_a_right_of_a_user():
+    denial = rule("s3:GetObject", "x-logs/ann/*", Principal="*", Effect="Deny")
+    bucket = bucket_with(imported_policy(text(rule("s3:Get* s3:List*", "x-logs/*", Principal="*"), denial), "x-logs"))
+    assert allowed(Caller(), bucket) == {"list", "listen", "acl"}
+    assert allowed(user(), bucket) == set()
+    assert allowed(user(text(rule("s3:GetObject", "x-logs/*"))), bucket) == {"get"}
