@@ -25,7 +25,7 @@ _ERROR_BYTES_MAX = 64 * 1024
 _REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
 """Codes of errors with a status of 4xx or 503 that are worth another attempt."""
-_SIGNED = ("x-trilith-original", "x-trilith-quiet", "host", "x-amz-", "content-md5", "content-type")
+_SIGNED = ("x-trilith-batch", "x-trilith-original", "x-trilith-quiet", "host", "x-amz-", "content-md5", "content-type")
 _QUOTED = "quoted:"
 """Prefix for the name of a header whose value is percent-encoded, because `Client` accepts only ASCII. `sign` removes
 the prefix and decodes the value."""

@@ -51,7 +51,7 @@ POLLS = frozenset(f"operator:{subject}" for subject in ("events", "metrics", "st
 _READ = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"
     "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata|minio)-.*|x-trilith-replica"
-    "|x-trilith-original|x-trilith-keeps-originals|x-trilith-quiet|trilith-check-content"
+    "|x-trilith-batch|x-trilith-original|x-trilith-keeps-originals|x-trilith-quiet|trilith-check-content"
 )
 """Headers that are interpreted, whose values must be text."""
 

@@ -29,7 +29,7 @@ from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
 from api.s3.formats.headers import without_empty
 from api.s3.formats.multipart_form import is_form
-from api.s3.formats.originals import ORIGINAL, QUIET, REVISION
+from api.s3.formats.originals import BATCH, ORIGINAL, QUIET, REVISION
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
 from api.s3.formats.replication import REPLICA
@@ -42,7 +42,7 @@ from api.s3.permissions.replicas import admit_replica
 from api.s3.protocol.address import Address, resolve
 from api.s3.protocol.errors import error_response
 from api.s3.protocol.operation import Operation, Target
-from api.s3.protocol.request import Handler, S3Request
+from api.s3.protocol.request import Authenticated, Handler, S3Request
 from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import FORCE_DELETE, SNOWBALL, not_implemented, refuse_unsupported
 from cluster.errors import Refused, TrilithError
@@ -131,7 +131,10 @@ class S3Dialect:
             operation = _operation(_target(address), request, query)
             request.notes.action = action_of(operation.name, version="versionId" in query)
 
-    async def _dispatch(self, request: Request, *, shows_missing: bool) -> Response:  # noqa: PLR0912 - the hot path
+    async def _dispatch(  # noqa: PLR0912, PLR0915 - the hot path
+        self, request: Request, sender: Authenticated | None = None, *, shows_missing: bool = False
+    ) -> Response:
+        """`sender` is given for a PUT inside a batch."""
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
@@ -143,7 +146,8 @@ class S3Dialect:
             return await self._components.posts.handle(request, bucket)
         if target == "bucket" and is_listening(request):
             return await self._components.listening.handle(request, bucket)
-        sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
+        if sender is None:
+            sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
         if "" in request.headers.values():
             request = replace(request, headers=without_empty(request.headers, request.method))
@@ -180,6 +184,10 @@ class S3Dialect:
             await admit_replica(self._components.authorizer, admitted)
         if ORIGINAL in request.headers or QUIET in request.headers:
             await self._components.originals.admit(admitted)
+        if BATCH in request.headers:
+            from api.s3.objects.batches import put_batch
+
+            return await put_batch(admitted, sender, lambda put: self._dispatch(put.request, put))
         try:
             response = await handler(admitted)
         except Refused as error:

@@ -10,6 +10,7 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from api.cli.importing.alignment import Difference, compare, equal_pairs, has_id_and_date, mark_of_copy, mark_of_losses
+from api.cli.importing.batches import Batches
 from api.cli.importing.behaviour import drops_leading_slashes
 from api.cli.importing.changes import Changed
 from api.cli.importing.inventory import Addition, Inventory
@@ -219,6 +220,7 @@ class Import:
             total.add(self.tally.take(name, inventory.only), -1)
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
         count, is_changed, asks_rights = Count(), False, not findings.notes
+        batches = Batches(lambda versions: self.workers.submit_large(partial(copier().copy_batch, versions)))
         for each in self._compared(inventory, tags=True):
             key, there, here, difference, _ = each
             if asks_rights and (sample := next((one for one in there if not one.marker), None)) is not None:
@@ -236,11 +238,14 @@ class Import:
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)
                 is_changed = True
+                if not here and not copier().retains_by_default and batches.offer(there):
+                    continue
                 is_large = any(version.size > _SMALL_BYTES_MAX for version in difference.missing)
                 submit = self.workers.submit_large if is_large else self.workers.submit
                 submit(partial(copier().copy, key, there, here))
             elif difference.stale:
                 self._unsettle(name, key)
+        batches.flush()
         self.workers.wait()
         altered = total.altered + count.altered
         total.add(self._count(inventory) if is_changed else count)

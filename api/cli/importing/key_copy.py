@@ -4,6 +4,7 @@ A version is gone at the source only if HEAD says so. An error ends the bucket's
 alone.
 """
 
+import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
@@ -17,6 +18,7 @@ from api.cli.importing.alignment import (
     mark_of_source,
     version_id_in,
 )
+from api.cli.importing.batches import read_put, send_batch
 from api.cli.importing.direct import DirectClient
 from api.cli.importing.inventory import UNLISTED, Inventory
 from api.cli.importing.listing import NULL, Version, Versions, list_copies, versions_of
@@ -25,11 +27,11 @@ from api.cli.importing.metadata import differing_tags
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
 from api.cli.importing.source import is_from_source
-from api.cli.importing.transfer import Copied, Stores, Transfer
+from api.cli.importing.transfer import Copied, Stores, Transfer, changes
 from api.client.http import status_of
 from api.client.s3 import path_of
 from api.client.s3_writes import put_document, raise_lock, tagging_document
-from api.s3.formats.originals import QUIET
+from api.s3.formats.originals import QUIET, original_header
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from metaraft.protocol.locks import Lock
@@ -54,6 +56,8 @@ FATAL = frozenset(
 
 _ATTEMPTS_IF_ALONE = 3
 """Attempts for a key that gets errors from a source that serves other requests."""
+_READING_BATCH = threading.Lock()
+"""Threads that read small files side by side would pass the interpreter's lock around at each system call."""
 _BACKOFF = Backoff(1.0, 30.0)
 _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"})
 """Errors for a version that differs from its listing, at the source or here."""
@@ -108,6 +112,31 @@ class KeyCopier:
                 raise Corrupt("BadListing", "the source does not list its versions; only the current one is copied")
 
         self._retry(key, stores, attempt)
+
+    def copy_batch(self, versions: Versions, stores: Stores) -> None:
+        """Copy new keys that have one `plain` version each. What the batch does not store is left to `copy`."""
+        bucket, puts, marks = self.inventory.bucket, {}, {}
+        condition = {} if self.inventory.versioned else {"if-none-match": "*"}
+        with _READING_BATCH:
+            for version in versions:
+                original = self._original(version, set())
+                if (
+                    original
+                    and original.version_id
+                    and (put := read_put(version, condition | original_header(original)))
+                ):
+                    puts[put.key] = put
+                    marks[put.key] = mark_of_copy(original.version_id, version.etag), mark_of_source(version)
+        self.record.add_all(bucket, [(key, *pair) for key, pair in marks.items()])  # first, as in `_store`
+        stored = send_batch(stores.target, bucket, [*puts.values()])
+        for version in versions:
+            if (headers := stored.get(key := version.key)) is None:
+                self.copy(key, (version,), (), stores)
+                continue
+            if lost := "\n".join(changes(version, puts[key].headers, headers, headers["etag"].strip('"'))):
+                self.record.add(bucket, key, [(mark_of_losses(marks[key][0]), lost)])
+            self.report.transferred(version.size)
+            self.report.add_copied(version.size, read_twice=False)
 
     def compare_details(self, source: Version, copy: Version, stores: Stores, *, tags: bool, lock: bool) -> None:
         """Compare the `tags` or the `lock` of a copy with its original, and update or report them. A retention is
@@ -211,7 +240,7 @@ class KeyCopier:
             except (Refused, Corrupt):
                 self.record.remove(bucket, version.key, recorded, source)
                 raise
-            if copied.lost or mark_of_losses(copied.mark) in copies:
+            if copied.lost or mark_of_losses(copied.mark) in self.record.copies(bucket, version.key):
                 self.record.add(bucket, version.key, [(mark_of_losses(copied.mark), "\n".join(copied.lost))])
             if copied.mark != recorded:
                 self.record.add(bucket, version.key, [(copied.mark, source)])

@@ -11,6 +11,8 @@ from itertools import compress, groupby, takewhile
 from urllib.parse import parse_qsl, unquote_plus, urlencode
 from xml.etree import ElementTree
 
+import msgspec
+
 from api.client.http import ATTEMPTS, status_of
 from api.client.s3 import S3Client, path_of
 from api.http.content_check import CHECK_CONTENT
@@ -27,6 +29,14 @@ _KEY_PAGE_KEYS = 20
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
 """The owner of all objects in every MinIO."""
 _DETAILS = {"metadata": "true"}
+
+
+class Plain(msgspec.Struct, frozen=True, array_like=True):
+    """All that a copy needs of a small version whose bytes are in local files as they are, and whose ETag is their MD5.
+    Each of the `spans` has a drive, a file on that drive, an offset and a size."""
+
+    headers: dict[str, str]
+    spans: list[tuple[bytes, str, int, int]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +59,7 @@ class Version:
     damage: str = ""
     tags: str | None = field(default=None, compare=False)
     locked: bool | None = field(default=None, compare=False)
+    plain: Plain | None = field(default=None, compare=False)
 
     @property
     def modified_ms(self) -> int | None:
@@ -83,7 +94,7 @@ class ListsItself(ABC):
 
 def tags_text(tags: Mapping[str, str]) -> str:
     """Tags as a text that does not depend on their order."""
-    return urlencode(sorted(tags.items()))
+    return urlencode(sorted(tags.items())) if tags else ""
 
 
 def is_minio(client: S3Client, bucket: str) -> bool:

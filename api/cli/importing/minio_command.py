@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from api.cli.importing.minio_drives.client import source_of
+from api.cli.importing.minio_drives.listed import Listings
 from api.cli.importing.minio_drives.survey import Survey, survey
 from api.cli.importing.minio_drives.users import plan_users
 from api.cli.importing.minio_drives.volume import Volume
@@ -70,8 +71,8 @@ def minio(
         _end_with_plan(volume, survey(volume, buckets, users=False), planned, users=not no_users, as_json=as_json)
         return
     access, operator = find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint)
-    found, report = survey(volume, buckets, users=False), Report()
-    with printed_progress(options) as printing:
+    with Listings() as listings, printed_progress(options) as printing:
+        found, report = survey(volume, buckets, users=False, listings=listings), Report()
         outcome = import_surveyed(volume, found, access, operator, printing, report, root=None if no_users else "")
     report.settings += found.notes + _name_config(volume)
     if survey(volume, buckets, users=False).fingerprint != found.fingerprint:  # a running MinIO holds no lock

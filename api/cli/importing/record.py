@@ -109,9 +109,15 @@ class Record:
 
     def add(self, bucket: str, key: str, copies: Iterable[tuple[str, str]]) -> None:
         """Add copies of a key."""
-        rows = [(bucket, key, copy, source) for copy, source in copies]
-        with self._using() as database:
-            database.executemany("INSERT OR REPLACE INTO copied VALUES (?, ?, ?, ?)", rows)
+        self.add_all(bucket, [(key, copy, source) for copy, source in copies])
+
+    def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
+        """Add copies with their keys, in one commit."""
+        with self._using() as database, database:
+            database.execute("BEGIN")
+            database.executemany(
+                "INSERT OR REPLACE INTO copied VALUES (?, ?, ?, ?)", [(bucket, *one) for one in copies]
+            )
 
     def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
         """Forget a copy that was replaced or deleted. A new copy with the same mark has another source, and stays."""

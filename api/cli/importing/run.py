@@ -16,7 +16,6 @@ from api.cli.importing.settings import Settings, unsupported, versioning
 from api.cli.importing.source import Source
 from api.cli.importing.source_settings import read_settings
 from api.cli.importing.tally import Tally
-from api.cli.importing.target import TargetClient
 from api.cli.importing.workers import Workers
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
@@ -143,9 +142,7 @@ def opened_import(
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
         record = stack.enter_context(Record(source.name, access.endpoint, options.record))
         names = _names(reader, buckets)
-        workers = Workers(
-            max(options.jobs, options.small_jobs), source.connect, lambda: TargetClient(access), options.jobs
-        )
+        workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
         stack.callback(workers.close)
         if options.progress is not None:
             stack.enter_context(progress(report, _total(source, names, plan), options.progress, options.progress_s))

@@ -15,12 +15,12 @@ A copy under SSE-KMS has no MD5 as its ETag. So each of its parts is read twice,
 import contextlib
 import hashlib
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from email.message import Message
 from functools import partial
 
-from api.cli.importing.alignment import mark_of_copy, mark_of_source
+from api.cli.importing.alignment import mark_of_copy, mark_of_losses, mark_of_source
 from api.cli.importing.checksums import SHOW_CHECKSUM, SourceChecksum, checksum_in, has_checksum
 from api.cli.importing.direct import VERIFIED
 from api.cli.importing.listing import NULL, Version, head
@@ -201,24 +201,13 @@ class Transfer:
                 self.opaque_etags, self._drops_checksum = True, False
                 return self._whole()
             raise
-        lost += self._changed(headers, response, _etag(response))
+        lost += changes(self.version, headers, response.headers, _etag(response))
         return Copied(_mark(response, _etag(response)), lost, read_twice=not is_verified and expected != etag)
 
     def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
         self._has_checksum = has_checksum(headers)
         is_kept = self._has_checksum and not self._drops_checksum
         self._checksum = checksum_in(headers, in_parts=in_parts) if is_kept else None
-
-    def _changed(self, sent: Mapping[str, str], response: Response, etag: str) -> Iterator[str]:
-        """How the stored copy differs from its original."""
-        if self.version.etag not in ("", etag):
-            yield "ETags of objects"
-        if self._has_checksum and self._checksum is None:
-            yield "checksums that this cluster cannot compute from the bytes"
-        if self.retains_by_default and MODE not in sent:
-            yield "the lack of a retention, because the bucket's default retention applies to later copies"
-        if ENCRYPTION in response.headers and ENCRYPTION not in sent:
-            yield "the lack of encryption, because this cluster encrypts by default"
 
     def _send(
         self,
@@ -264,6 +253,13 @@ class Transfer:
         if self._stays_standard and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lost.append("storage classes that this cluster does not have")
+        if self._has_checksum and self._checksum is None:
+            lost.append("checksums that this cluster cannot compute from the bytes")
+        if self.retains_by_default and MODE not in headers:
+            lost.append("the lack of a retention, because the bucket's default retention applies to later copies")
+        if lost and self.original and self.original.version_id:  # after a kill, the copy would count as equal
+            mark = mark_of_losses(mark_of_copy(self.original.version_id, self.version.etag))
+            self.record.add(self.bucket, self.version.key, [(mark, "\n".join(lost))])
         return headers, lost
 
     def _hides_md5(self, headers: Mapping[str, str]) -> bool:
@@ -353,7 +349,7 @@ class Transfer:
             ):
                 raise _WrongChecksum from error
             raise
-        lost += self._changed(headers, response, etag)
+        lost += changes(self.version, headers, response.headers, etag)
         self.record.set_upload(self.bucket, self.version.key, source, None)
         mark = _mark(response, etag)
         if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
@@ -440,6 +436,14 @@ class Transfer:
         if stored != etag:
             raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
         return response
+
+
+def changes(version: Version, sent: Container[str], received: Container[str] | Message, etag: str) -> Iterator[str]:
+    """The differences of a copy that only the headers and the ETag in this cluster's response show."""
+    if version.etag not in ("", etag):
+        yield "ETags of objects"
+    if ENCRYPTION in received and ENCRYPTION not in sent:
+        yield "the lack of encryption, because this cluster encrypts by default"
 
 
 class _Reading:

@@ -1,7 +1,7 @@
 """The headers by which imports and replication keep the ids, dates and ETags of versions. Pure."""
 
 import re
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import quote, unquote_plus
 
 from api.s3.protocol.errors import invalid_argument
 from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
@@ -11,6 +11,9 @@ ORIGINAL = "x-trilith-original"
 
 QUIET = "x-trilith-quiet"
 """With `true`, the changes of a request send no notifications."""
+
+BATCH = "x-trilith-batch"
+"""Marks a PutObject whose body is a batch of copies; see `api.s3.formats.batches`."""
 
 KEEPS_ORIGINALS = "x-trilith-keeps-originals"
 """Asks in a HeadBucket whether the caller may send both headers. The response has `yes`, `level` or `right`."""
@@ -30,14 +33,14 @@ _DATE = re.compile(r"[0-9]{1,15}")
 
 def original_header(original: Original) -> dict[str, str]:
     """The header that gives a new version these properties."""
-    fields = {"id": original.version_id, "date": str(original.created_ms), "etag": original.etag}
-    return {ORIGINAL: urlencode(fields | ({"anew": "true"} if original.is_sent_anew else {}))}
+    text = f"id={quote(original.version_id, '')}&date={original.created_ms}&etag={quote(original.etag, '')}"
+    return {ORIGINAL: text + "&anew=true" * original.is_sent_anew}
 
 
 def parse_original(text: str) -> Original:
     """The value of `ORIGINAL`. Raises Refused (InvalidArgument)."""
-    pairs = parse_qsl(text, keep_blank_values=True)
-    fields = dict(pairs)
+    pairs = [field.partition("=") for field in text.split("&")]  # a third of the time of `parse_qsl`
+    fields = {name: unquote_plus(value) for name, _, value in pairs}
     is_known = len(fields) == len(pairs) and fields.keys() <= {"id", "date", "etag", "anew"}
     if not is_known or not _DATE.fullmatch(fields.get("date", "")):
         raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} has the form id=ID&date=UNIX_MILLISECONDS&etag=ETAG")

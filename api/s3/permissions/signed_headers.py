@@ -2,12 +2,14 @@
 
 from api.s3.auth.claims import ClaimV4
 from api.s3.auth.signature import parse
-from api.s3.protocol.request import S3Request
+from api.s3.protocol.request import EnclosedPayload, S3Request
 from cluster.errors import Refused
 
 
 def require_signed(request: S3Request, *headers: str) -> None:
     """Raises Refused (AccessDenied) unless the owner of the key has chosen these headers."""
+    if isinstance(request.payload, EnclosedPayload):
+        return
     claim = parse(request.request, v2=True) if "authorization" in request.headers else None
     for header in headers:
         if not isinstance(claim, ClaimV4) or header not in claim.signed_headers:

@@ -7,7 +7,7 @@ import msgspec
 
 from api.access.call import Call
 from api.access.principal import Context, Principal
-from api.http.messages import Request, RequestBody, Response
+from api.http.messages import Request, RequestBody, Response, WholeBody
 from api.s3.protocol.operation import Operation
 
 
@@ -32,6 +32,26 @@ class Payload(Protocol):
 
     def trailers(self) -> Mapping[str, str]:
         """The trailers; empty until the whole body was read."""
+
+
+class EnclosedPayload(WholeBody):
+    """The body of a PUT inside a batch. The batch's signature has covered that whole PUT."""
+
+    sha256 = None
+    announced = ()
+
+    @property
+    def size(self) -> int:
+        """Length in bytes."""
+        return len(self._body)
+
+    def body(self, *, digested: bool = False) -> RequestBody:
+        """The bytes."""
+        return self
+
+    def trailers(self) -> Mapping[str, str]:
+        """There are none."""
+        return {}
 
 
 class S3Request(msgspec.Struct, frozen=True):

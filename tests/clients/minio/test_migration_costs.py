@@ -73,7 +73,7 @@ def start_of(server):
         assert server.process.poll() is None, server.said
         with suppress(OSError):  # a process has ended
             peak = max(peak, sum(map(proportional_bytes, family(server.process.pid))))
-        time.sleep(0.25)
+        time.sleep(min(1, 0.1 + (time.monotonic() - began) / 50))  # each sample takes CPU time from the server
     return time.monotonic() - began, cpu_s(server.process.pid), peak
 
 
@@ -118,7 +118,7 @@ def test_a_takeover_beside_clients_that_put_the_same(name, tmp_path):
     shutil.rmtree(folder / ".trilith")
     with Service(TRILITH, [tmp_path / "empty"], VARIABLES) as server:
         start_s, start_cpu_s, _ = start_of(server)
-        per_s, each_s = put_by_clients(client, server, workload, min(took_s / 2, 15))
+        per_s, each_s = put_by_clients(client, server, workload, took_s - start_s)
     took_s, used_s = took_s - start_s, used_s - start_cpu_s
     show(f"takeover, less an empty start: {count / took_s:.1f}/s, {1000 * used_s / count:.2f} CPU ms each")
     show(f"{workload.title} by {workload.clients} clients: {per_s:.1f}/s, {1000 * each_s:.2f} CPU ms each")

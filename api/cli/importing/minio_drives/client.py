@@ -2,14 +2,15 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from email.utils import formatdate
+from dataclasses import replace
 from functools import cache, lru_cache
 from typing import Any
 from urllib.parse import unquote
 
 from api.cli.importing.direct import VERIFIED, Answer, DirectClient, refused_answer
-from api.cli.importing.listing import Version, tags_text
+from api.cli.importing.listing import Version
 from api.cli.importing.minio_drives.frames import Cursor
+from api.cli.importing.minio_drives.listed import Listings, listed
 from api.cli.importing.minio_drives.objects import Object
 from api.cli.importing.minio_drives.shards import Check
 from api.cli.importing.minio_drives.stored import StoredVersion
@@ -18,7 +19,7 @@ from api.cli.importing.minio_drives.volume import Volume
 from api.cli.importing.source import Source
 from api.cli.importing.source_settings import SETTINGS
 from api.client.s3_writes import tagging_document
-from api.http.timestamps import iso_time
+from api.http.conditions import http_date
 from cluster.errors import Corrupt
 
 _QUOTA_PATH = "/minio/admin/v3/get-bucket-quota"
@@ -26,17 +27,17 @@ _UNVERSIONED = {"versioning": b"<VersioningConfiguration/>"}
 _TIME_OF_RULES = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
 
 
-def source_of(volume: Volume) -> Source:
+def source_of(volume: Volume, listings: Listings | None = None) -> Source:
     """A volume as the source of an import. Its name does not depend on where the drives are mounted."""
-    return Source(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume))
+    return Source(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings))
 
 
 class DriveClient(DirectClient):
     """The client of one thread. It remembers the last key and version, because their requests come in a row."""
 
-    def __init__(self, volume: Volume) -> None:
+    def __init__(self, volume: Volume, listings: Listings | None = None) -> None:
         super().__init__()
-        self._volume = volume
+        self._volume, self._listings = volume, listings
         self._buckets = cache(volume.buckets)
         self._versions = lru_cache(maxsize=1)(self._read_versions)
         self._reading = lru_cache(maxsize=1)(self._begin_reading)
@@ -48,6 +49,11 @@ class DriveClient(DirectClient):
 
     def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
         """The versions of one key or of all keys. It reads each plain file that has no ETag."""
+        if self._listings and not prefix:
+            for one in self._listings.get(bucket):
+                is_whole = one.etag or one.marker or one.damage
+                yield from [one] if is_whole else self._listed_again(bucket, one)
+            return
         drives = self._volume.drives
         for key in [drives.key(bucket, prefix)] if prefix else drives.keys(bucket):
             for stored in key.versions:
@@ -78,14 +84,13 @@ class DriveClient(DirectClient):
         """Check the shards of a version more strictly, if that can change the result."""
         return self._reading(bucket, version.key, version.version_id).check_more()
 
+    def _listed_again(self, bucket: str, version: Version) -> list[Version]:
+        return [one for one in self.versions(bucket, version.key) if one.version_id == version.version_id]
+
     def _listed(self, bucket: str, key: str, stored: StoredVersion) -> Version:
-        modified = iso_time(stored.modified_ns // 1_000_000)
         try:
-            found = self._volume.object(bucket, key, stored)
-            if found is None:
-                return Version(key, stored.id, modified, marker=True)
-            etag, locked = found.etag or found.md5(), any("object-lock-" in name for name in stored.metadata)
-            return Version(key, stored.id, modified, etag, found.size, tags=tags_text(found.tags), locked=locked)
+            version = listed(key, stored, found := self._volume.object(bucket, key, stored))
+            return version if found is None or found.etag else replace(version, etag=found.md5())
         except Corrupt as error:
             return Version(key, stored.id, "", damage=error.message)
 
@@ -151,7 +156,7 @@ class _Reading:
         found = self.object
         headers = found.headers() | {
             "ETag": f'"{self._etag}"',
-            "Last-Modified": formatdate(found.stored.modified_ns // 10**9, usegmt=True),
+            "Last-Modified": http_date(found.stored.modified_ns // 10**6),
             "x-amz-version-id": found.stored.id,
             "x-amz-tagging-count": str(len(found.tags)),
         }

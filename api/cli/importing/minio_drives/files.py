@@ -5,6 +5,7 @@ import errno
 import os
 import sqlite3
 import stat
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, islice
@@ -12,8 +13,11 @@ from pathlib import Path
 from typing import BinaryIO
 
 from cluster.errors import Refused
+from cluster.work_folder import INNER_NAME
 
 SYSTEM = ".minio.sys"
+
+_NOT_MINIOS = (INNER_NAME, "lost+found")
 
 ABSENT = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
 """The errors that mean that a drive does not have a file. After any other OSError, that is unknown."""
@@ -46,6 +50,11 @@ class Drive:
                 raise OSError(errno.EFBIG, f"more than {bytes_max} bytes", file.name)
             return file.read(size)
 
+    def read_at(self, path: str, offset: int, size: int) -> bytes:
+        """At most `size` bytes of a file."""
+        with self.open(path) as file:
+            return os.pread(file.fileno(), size, offset)
+
     def stat(self, path: str) -> os.stat_result:
         """The status of a file, a folder or a link."""
         return os.lstat(self._whole(path))
@@ -58,8 +67,7 @@ class Drive:
 
     def entries(self, path: str) -> Iterator[os.DirEntry[str]]:
         """The entries of a folder, in any order."""
-        with os.scandir(self._whole(f"{path}/" if path else "")) as entries:
-            yield from entries
+        yield from _entries(self._whole(f"{path}/" if path else ""))
 
     def _whole(self, path: str) -> str:
         whole, (*folders, name) = str(self.folder), path.split("/")
@@ -101,6 +109,33 @@ def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]])
         else:
             below = yield from visit(prefix + name)
             stack.append((f"{prefix}{name}/", iter(below)))
+
+
+def state_of_files(folders: Iterable[Path]) -> int:
+    """A number that changes with any file of MinIO. It opens no file, and so takes a fraction of a survey's time. It
+    is valid only in this process, and differs each time if a folder cannot be listed."""
+    total = 0
+    for top in folders:
+        stack: list[Iterator[os.DirEntry[str]]] = [(one for one in _entries(top) if one.name not in _NOT_MINIOS)]
+        try:
+            while stack:
+                for entry in stack[-1]:
+                    total += hash(entry.path)
+                    if entry.is_dir(follow_symlinks=False):
+                        stack.append(_entries(entry.path))
+                        break
+                    facts = entry.stat(follow_symlinks=False)
+                    total += hash((facts.st_ino, facts.st_size, facts.st_mtime_ns, facts.st_ctime_ns))
+                else:
+                    stack.pop()
+        except OSError:
+            return time.monotonic_ns()
+    return total
+
+
+def _entries(folder: Path | str) -> Iterator[os.DirEntry[str]]:
+    with os.scandir(folder) as entries:
+        yield from entries
 
 
 def distinct(names: Iterator[str]) -> Iterator[str]:

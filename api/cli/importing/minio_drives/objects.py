@@ -92,8 +92,9 @@ class Object:
     @property
     def tags(self) -> dict[str, str]:
         """The tags."""
-        text = self.stored.metadata.get("x-amz-tagging", "").encode("latin-1").decode(errors="replace")
-        return dict(parse_qsl(text, keep_blank_values=True))
+        if not (text := self.stored.metadata.get("x-amz-tagging")):
+            return {}
+        return dict(parse_qsl(text.encode("latin-1").decode(errors="replace"), keep_blank_values=True))
 
     def headers(self) -> dict[str, str]:
         """The headers about content, user metadata, lock and encryption."""

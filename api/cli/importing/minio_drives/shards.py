@@ -5,6 +5,7 @@ others by Lagrange's interpolation.
 """
 
 import contextlib
+import os
 from collections.abc import Iterator, Mapping
 from enum import IntEnum
 from functools import cache
@@ -42,6 +43,23 @@ def stored_bytes(version: StoredVersion, index: int, check: Check) -> Iterator[b
         reader = _BlockReader(version.shards, version.coding, part, files)
         for number in range(-(-part.stored_bytes // version.coding.block_bytes)):
             yield reader.block(number, check)
+
+
+def spans_of(version: StoredVersion) -> list[tuple[bytes, str, int, int]] | None:
+    """The `Plain.spans` of a version with one part and at most one block. None if a data shard is missing."""
+    [part], data = version.parts, version.coding.data if version.coding else 1
+    shards, spans = {shard.number: shard for shard in version.shards}, []
+    step = -(-part.stored_bytes // data)
+    for number, start in enumerate(range(0, part.stored_bytes, step or 1)):
+        if (shard := shards.get(number)) is None:
+            return None
+        path, offset = (_path_of(shard, part), (shard.offset or 0) + HASH_BYTES) if version.coding else (shard.path, 0)
+        spans.append((os.fsencode(shard.drive.folder), path, offset, min(step, part.stored_bytes - start)))
+    return spans
+
+
+def _path_of(shard: Shard, part: Part) -> str:
+    return f"{shard.path}/part.{part.number}" if shard.offset is None else shard.path
 
 
 def interpolate(known: Mapping[int, bytes], wanted: int) -> bytes:
@@ -112,8 +130,7 @@ class _BlockReader:
 
     def _read(self, shard: Shard, start: int, size: int, *, hashed: bool) -> bytes:
         if (file := self._open.get(shard)) is None:
-            path = f"{shard.path}/part.{self._part.number}" if shard.offset is None else shard.path
-            file = self._open[shard] = self._files.enter_context(shard.drive.open(path))
+            file = self._open[shard] = self._files.enter_context(shard.drive.open(_path_of(shard, self._part)))
         file.seek((shard.offset or 0) + start)
         digest, content = file.read(HASH_BYTES), file.read(size)
         if len(content) < size:

@@ -5,12 +5,14 @@ which drives are present, on the times of files that have an ETag, or on any key
 """
 
 import contextlib
-from collections import Counter
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from blake3 import blake3
 
+from api.cli.importing.listing import Version
+from api.cli.importing.minio_drives.listed import Listings, listed
 from api.cli.importing.minio_drives.objects import Object
 from api.cli.importing.minio_drives.stored import StoredKey
 from api.cli.importing.minio_drives.users import plan_users, user_files
@@ -19,8 +21,9 @@ from api.cli.importing.report import Names
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
 
-_OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.005, 10e-9, 200e-9
-"""The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed."""
+_OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
+"""The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed.
+The first two are about twice the times that were measured on two cores with the files in the page cache."""
 
 
 @dataclass(slots=True)
@@ -51,6 +54,7 @@ class Survey:
     users: int = 0
     losses: Names = field(default_factory=Names)
     notes: list[str] = field(default_factory=list)
+    listings: Listings | None = None
     _sum: int = 0
 
     @property
@@ -83,13 +87,20 @@ class Survey:
         self._sum += int.from_bytes(blake3(ascii(facts).encode()).digest(16))
 
 
-def survey(volume: Volume, buckets: Sequence[str] = (), *, users: bool = True) -> Survey:
-    """Walk `buckets`, by default all. Raises Refused (CannotRead, CannotRecord) and Corrupt (Unreadable)."""
-    found = Survey(notes=[*volume.layout.notes])
+def survey(
+    volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: Listings | None = None
+) -> Survey:
+    """Walk `buckets`, by default all, and fill `listings`. Raises Refused (CannotRead, CannotRecord) and
+    Corrupt (Unreadable)."""
+    found = Survey(notes=[*volume.layout.notes], listings=listings)
     for name in () if buckets else volume.buckets(leftovers=True):
         found.notes.append(f"{name}: a folder that most drives lack, which MinIO does not serve either")
     for name in buckets or volume.buckets():
-        _add_bucket(found, volume, name)
+        versions = _add_bucket(found, volume, name)
+        if listings:
+            listings.put(name, versions)
+        else:
+            deque(versions, 0)
     for path in user_files(volume):
         with contextlib.suppress(Corrupt):
             found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
@@ -106,7 +117,7 @@ def fingerprint(volume: Volume) -> str:
     return survey(volume, users=False).fingerprint
 
 
-def _add_bucket(found: Survey, volume: Volume, name: str) -> None:
+def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
     found.buckets.append(BucketSurvey(name))
     try:
         settings = volume.bucket_settings(name)
@@ -117,7 +128,7 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> None:
         found.losses.add(f"settings of {name}", error.message)
     ignored: dict[str, tuple[int, str]] = {}
     for key in volume.drives.keys(name):
-        _add_key(found, volume, found.buckets[-1], key)
+        yield from _add_key(found, volume, found.buckets[-1], key)
         if key.ignored:
             count, example = ignored.get(key.ignored, (0, key.name))
             ignored[key.ignored] = count + 1, example
@@ -126,7 +137,7 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> None:
         found.notes.append(f"{name}: {what}, which MinIO does not serve either, at {example}{more}")
 
 
-def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> None:
+def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
     for stored in key.versions:
         is_dated = bool(stored.coding) or "etag" not in stored.metadata
         size = sum(part.stored_bytes for part in stored.parts)
@@ -136,7 +147,9 @@ def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey
             content = volume.object(bucket.name, key.name, stored)
         except Corrupt as error:
             found.losses.add(f"{bucket.name}/{key.name}", error.message)
+            yield Version(key.name, stored.id, "", damage=error.message)
             continue
+        yield listed(key.name, stored, content)
         bucket.objects += 1
         if content is not None:
             bucket.bytes += content.size

@@ -57,7 +57,7 @@ def import_surveyed(
         notes += [f"{what}: {reason}" for what, reason in users.notes.items()]
         losses, created = users.losses | losses, creation.created
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
-    run_import(source_of(volume), access, [each.name for each in found.buckets], options, report, plan)
+    run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
     if not report.is_complete and not report.failed.count + report.conflicts.count:
         losses["the final count"] = f"this cluster has {report.count.present:,} of {report.count.source:,} objects"
     for what, reason in losses.items():

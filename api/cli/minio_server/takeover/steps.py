@@ -26,6 +26,8 @@ from urllib.parse import unquote_plus
 import msgspec
 from msgspec.structs import replace
 
+from api.cli.importing.minio_drives.files import state_of_files
+from api.cli.importing.minio_drives.listed import Listings
 from api.cli.importing.minio_drives.survey import Survey, fingerprint, survey
 from api.cli.importing.minio_drives.volume import Volume
 from api.cli.importing.minio_drives.whole import Outcome, import_volume
@@ -92,7 +94,7 @@ class Takeover:
         os.environ[COPYING_VARIABLE] = "1"
         os.environ.pop("NOTIFY_SOCKET", None)  # systemd must not take the private host for the service
         listens = [join_listen(self.options[f"{one}listen"], self.options[f"{one}port"]) for one in ("", "admin_")]
-        with closed_ports(listens, self.certificate) as self._show_percent:
+        with closed_ports(listens, self.certificate) as self._show_percent, Listings() as self._listings:
             fields = {} if any(map(has_cluster, self.paths)) else self._plan()
             with FolderSet(self.paths, is_server=True, check=check_usable) as folders:
                 folders.open(lambda: self.create(folders, **(fields or self._plan())))
@@ -109,8 +111,8 @@ class Takeover:
     @cached_property
     def _survey(self) -> Survey:
         say(f"reading the data of MinIO in {shlex.join(map(str, self.given))}")
-        self._stamps = stamps_of(self.given)
-        found, stored = survey(self._volume), {}
+        self._stamps, self._files = stamps_of(self.given), state_of_files(self.given)
+        found, stored = survey(self._volume, listings=self._listings), {}
         try:
             stored = self._volume.config()
         except TrilithError as error:
@@ -147,7 +149,8 @@ class Takeover:
         folders.refresh(trusts_base=True)
         outcome = self._run_privately(folders)
         say("checking that MinIO's data has not changed meanwhile")
-        self._require_same(fingerprint(Volume(self.given, self.variables)), state)
+        if state_of_files(self.given) != self._files:
+            self._require_same(fingerprint(Volume(self.given, self.variables)), state)
         if may_have_run(state := replace(state, stamps=self._stamps), self.given):
             raise Refused("MinioChanged", "MinIO still runs on these folders. Stop MinIO, and start Trilith again")
         self._finish(folders, state, outcome)

@@ -14,7 +14,6 @@ from api.cli.importing.room import Sizes, disk_bytes
 from api.cli.importing.run import Options, plan_import, run_import
 from api.cli.importing.settings import set_versioning
 from api.cli.importing.source import Source
-from api.cli.importing.target import TargetClient
 from api.cli.importing.transfer import Transfer
 from api.client.s3 import S3Client
 from api.s3.formats.originals import QUIET
@@ -176,19 +175,3 @@ async def test_an_object_that_is_too_large_for_one_request_is_verified_and_keeps
         with odd_source({"bad": Stored(body[::-1], md5(body)), "good": Stored(body, md5(body))}) as source:
             report = await in_thread(imported, source, target)
     assert (report.copied, report.read_twice, report.not_copied, list(report.failed.first)) == (1, 0, [], ["box/bad"])
-
-
-async def test_a_small_put_whose_response_is_lost_has_one_effect(monkeypatch):
-    def lost(*arguments, plain=TargetClient._put):
-        assert plain(*arguments).headers["ETag"] == f'"{md5(b"1")}"'
-        raise ConnectionResetError
-
-    def test(client):
-        set_versioning(client, "default", "Enabled")
-        put(client, "default", "a", b"1", if_none_match="*")
-        assert len(versions_of(client, "default", "a")) == 1
-
-    monkeypatch.setattr(TargetClient, "_put", lost)
-    async with running_cluster() as cluster, served(cluster) as target:
-        with TargetClient(target) as client:
-            await in_thread(test, client)

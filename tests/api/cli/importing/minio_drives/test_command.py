@@ -5,6 +5,8 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
+from api.cli.importing.batches import send_batch
+from api.cli.importing.minio_drives.files import state_of_files
 from api.cli.main import main
 from api.client.s3 import S3Client
 from cluster.errors import Refused
@@ -132,3 +134,35 @@ def test_a_plan_needs_no_cluster(tmp_path, monkeypatch):
     done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES)
     assert done.exit_code == 0, done.output
     assert "locked: 3 objects to copy" in done.output
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("name", ["one-drive", "four-drives"])
+async def test_batches_store_each_plain_object_and_a_lost_response_changes_nothing(name, tmp_path, monkeypatch):
+    drives, counts = unpack(name, tmp_path), []
+
+    def lost(client, bucket, puts):
+        counts.append((len(puts), len(send_batch(client, bucket, puts))))
+        return {}
+
+    def test(target):
+        code, report = target.run("minio", *drives, "--json")
+        assert (code, report["altered"], report["only_here"]) == (0, 0, 0), report
+        target.assert_versions(facts_in(tmp_path)["versions"])
+
+    monkeypatch.setattr("api.cli.importing.key_copy.send_batch", lost)
+    await with_target(test, tmp_path)
+    sent, stored = map(sum, zip(*counts, strict=True))
+    assert sent == stored > 3
+
+
+def test_the_state_of_files_changes_with_each_file_of_minio_and_with_none_of_the_cluster(tmp_path):
+    [drive] = drives = unpack("one-drive", tmp_path)
+    seen = [state_of_files(drives)]
+    (drive / ".trilith").mkdir()
+    assert [state_of_files(drives)] == seen
+    file = drive / "plain/a/xl.meta"
+    for change in (lambda: flip(file, -2), file.unlink, (drive / "new").mkdir):
+        change()
+        seen.append(state_of_files(drives))
+    assert len({*seen}) == 4
