@@ -18,10 +18,13 @@ from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
 from api.admission.places import WAIT_S, Places
 from api.admission.rates import RateLimiter
+from api.browsers import Browsers
+from api.console.address import ConsoleAddress
 from api.console.console import console_blueprint, is_console, port_error
 from api.console.gate import Gate
 from api.console.issuers import IssuerSignIn
 from api.console.links import Links
+from api.console.offers import Offers
 from api.console.passwords import PasswordSignIn
 from api.console.roles import Roles
 from api.console.sessions import Sessions
@@ -234,6 +237,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
     admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read), data.buffers)
     router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
+    browsers = Browsers(router, config.s3, process.ports)
     edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
 
@@ -242,7 +246,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
             data.nodes.workers.unknown_proxy = request.client, trio.current_time()
         if request.method in ("GET", "HEAD"):
             meta.expect_read(request.request_id)
-        return router.handle(request)
+        return browsers.handle(request)
 
     edge_gate = EdgeGate(_with_server(route), edges, Chunks(meta, data.reader, Tickets(sealer)), edge_calls)
 
@@ -327,9 +331,22 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         authenticator, administrators, blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()}
     )
     zips = Zips(router.native.handle, config.limits, _deadline_s(config))
-    gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle, zips)
+    gate = Gate(
+        router.native.handle,
+        behind_gate.respond,
+        router.s3.handle,
+        router.iam.handle,
+        zips,
+        Offers(authenticator, parts.authorizer),
+    )
     sessions = Sessions(
-        meta, keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s
+        meta,
+        keyring,
+        administrators,
+        parts.sealer,
+        config.cluster_id,
+        config.timings.console_session_s,
+        ConsoleAddress(config.s3.console_url),
     )
     roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
     issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)

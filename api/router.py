@@ -82,6 +82,10 @@ class Router:
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
         return is_preflight or self._is_s3(scope["query_string"], headers) or self._names_website(headers)
 
+    def is_of_bucket(self, headers: Mapping[str, str]) -> bool:
+        """Whether the host of a request stands for one bucket, or for its website."""
+        return self._names_bucket(headers) or self._names_website(headers)
+
     def _names_website(self, headers: Mapping[str, str]) -> bool:
         return self._website.bucket_of(headers.get("host", "")) is not None
 

@@ -166,6 +166,8 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
     * `like_minio` chooses the behaviour of MinIO where it differs from AWS.
     * `cors_origins` are the origins that a bucket without CORS rules allows: by default none, or all with `like_minio`.
+    * `console_url` is the URL at which browsers reach the operator port. It may have a path that a proxy removes.
+    * `console_redirect` leads browsers from the object port to the console, with `like_minio`.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -180,6 +182,8 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     public_operator: bool = False
     like_minio: bool = False
     cors_origins: tuple[str, ...] = ()
+    console_url: str = ""
+    console_redirect: Literal["on", "off"] = "on"
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -449,6 +453,8 @@ def _invalid_s3(section: S3Config) -> str | None:
         return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):
         return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
+    if section.console_url and not re.fullmatch(rf"{_ORIGIN.pattern}(/[A-Za-z0-9._~-]+)*/?", section.console_url):
+        return f"s3.console_url is {section.console_url!r}; it must be like https://example.com/storage/"
     if section.public_operator and not section.public_listen:
         return "s3.public_operator needs s3.public_listen and a certificate: first run `trilith certificate renew NAME`"
     for network in section.trusted_proxies:

@@ -10,6 +10,7 @@ or in the sandbox of `relay`.
 
 from collections.abc import Iterable
 from copy import replace
+from urllib.parse import quote
 
 from hypercorn.typing import HTTPScope
 from quart import Blueprint, ResponseReturnValue, g
@@ -30,7 +31,7 @@ from cluster.errors import Refused, TrilithError
 
 def is_console(path: bytes) -> bool:
     """Whether a path is the console's, or redirects there. `console_blueprint` has a route for every such path."""
-    return path == b"/" or path.startswith(b"/console")
+    return path in (b"/", b"/login") or path.startswith((b"/console", b"/browser"))
 
 
 def console_blueprint(
@@ -42,8 +43,15 @@ def console_blueprint(
 
     @blueprint.route("/", methods=ANY_METHOD)
     @blueprint.route("/console", methods=ANY_METHOD)
+    @blueprint.route("/login", methods=ANY_METHOD)
     async def redirect() -> ResponseReturnValue:
-        return "", 302, {"location": "/console/"}
+        return "", 302, {"location": sessions.address.location(request.message)}
+
+    @blueprint.route("/browser<rest:path>", methods=ANY_METHOD)
+    async def follow_bookmark(path: str) -> ResponseReturnValue:
+        """MinIO's console has a bucket at `/browser/BUCKET`."""
+        bucket = quote(path.lstrip("/").partition("/")[0])
+        return "", 302, {"location": f"{sessions.address.location(request.message)}#/buckets/{bucket}"}
 
     @blueprint.post("/console/zip")
     async def download_zip() -> ResponseReturnValue:
@@ -154,6 +162,10 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
     @blueprint.post("/zip")
     async def plan_zip() -> ResponseReturnValue:
         return to_quart(await gate.plan_zip(request.message, g.key))
+
+    @blueprint.get("/offers")
+    async def offers() -> ResponseReturnValue:
+        return to_quart(await gate.offered(request.message, g.key))
 
     @blueprint.get("/endpoint")
     async def endpoint() -> ResponseReturnValue:

@@ -30,7 +30,7 @@ def file_response(request: Request, path: str) -> Response:
         raise Refused("MethodNotAllowed", message, detail={"allow": "GET, HEAD"})
     body, etag = _compressed(known[path])
     headers: Headers = (("cache-control", "no-cache"), ("etag", etag), ("vary", "Accept-Encoding"))
-    if request.headers.get("if-none-match") == etag:
+    if request.headers.get("if-none-match", "").removeprefix("W/") == etag:  # a proxy that compresses weakens it
         return Response(304, headers)
     headers += (("content-type", _TYPES[known[path].suffix]),)
     if "gzip" in request.headers.get("accept-encoding", ""):

@@ -23,6 +23,7 @@ import msgspec
 
 from api.access.bearer import SESSION_HEADER
 from api.console.documents import to_json, to_xml
+from api.console.offers import Offers
 from api.console.signing import SessionKey, signed
 from api.console.zips.downloads import Zips
 from api.http.messages import Handler, Request, Response, parse_query
@@ -61,6 +62,7 @@ class Gate:
     s3_api: Handler
     iam_api: Handler
     zips: Zips
+    offers: Offers
 
     async def rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to the REST API. Raises Refused (InvalidArgument)."""
@@ -69,6 +71,10 @@ class Gate:
         if is_content and "metadata" not in parse_query(request.query):
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
         return await self.rest_api(_with_key(request, path, key))
+
+    async def offered(self, request: Request, key: SessionKey) -> Response:
+        """The pages of a bucket that the session may use."""
+        return await self.offers.get(_with_key(request, request.path, key))
 
     async def plan_zip(self, request: Request, key: SessionKey) -> Response:
         """What a zip file of a selection would have."""

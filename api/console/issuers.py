@@ -63,7 +63,7 @@ CALLS_MAX = 8
 
 _BOUND_TO = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB
-_PAGE = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}/console/")
+_PAGE = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}(/[A-Za-z0-9._~-]{1,100}){0,10}/console/")
 
 _log = get_logger("console")
 
@@ -121,7 +121,7 @@ class IssuerSignIn:
         """Where the browser goes, and what it keeps. Raises Refused (MalformedJSON, SignInFailed), Unavailable."""
         given = await _body(request, Beginning)
         if not _PAGE.fullmatch(given.page):
-            raise _failed(f"the console must be at /console/ of its host, not at {given.page[:200]!r}")
+            raise _failed(f"the console's address must end in /console/, but is {given.page[:200]!r}")
         config = self._config(given.issuer)
         found = await self._discovery(config)
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))

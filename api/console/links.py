@@ -27,7 +27,8 @@ _BODY_BYTES_MAX = 16 * KIB
 
 class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request for a link. `save_as`: browsers store the object under this name instead of showing it.
-    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`, or '' for the relay."""
+    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`, or '' for the relay.
+    `inline`: browsers show an object that is stored as an attachment."""
 
     bucket: str
     key: str
@@ -37,6 +38,7 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     save_as: str | None = None
     content_type: str | None = None
     origin: str | None = None
+    inline: bool = False
 
 
 class Links:
@@ -105,6 +107,8 @@ class Links:
         more = {"X-Amz-Security-Token": key.token} if key.token else {}
         if given.save_as is not None:
             more["response-content-disposition"] = f"attachment; filename*=UTF-8''{quote(given.save_as, safe='')}"
+        elif given.inline:
+            more["response-content-disposition"] = "inline"
         if given.content_type is not None:
             more["response-content-type"] = given.content_type
         origin, relayed = given.origin, f"http://{SIGNED_HOST}"

@@ -20,6 +20,7 @@ from api.access.keyring import Keyring
 from api.access.principal import Context, Principal, common_facts
 from api.access.rights import rights_in
 from api.access.sessions import Session, open_session, seal_session
+from api.console.address import ConsoleAddress
 from api.console.signing import SessionKey
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
@@ -87,7 +88,9 @@ class Sessions:
         sealer: Sealer,
         cluster_id: str,
         lasts_s: float,
+        address: ConsoleAddress,
     ) -> None:
+        self.address = address
         self._meta = meta
         self._keyring = keyring
         self._administrators = administrators
@@ -218,8 +221,9 @@ class Sessions:
         return ""
 
     def _header(self, request: Request, token: str, age_s: int) -> str:
-        secure = "; Secure" if request.scheme == "https" else ""
-        return f"{self._cookie}={token}; Path=/console/; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
+        has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")  # to a proxy
+        path, secure = self.address.path(request), "; Secure" if has_tls else ""
+        return f"{self._cookie}={token}; Path={path}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
 
 
 def _ending(session: Session) -> SignOut:

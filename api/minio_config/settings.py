@@ -20,6 +20,8 @@ def _s3(variables: Variables) -> dict[str, Any]:
         "s3.domains": domains and [*dict.fromkeys([*domains, *S3Config().domains])],
         "s3.cors_origins": variables.items("API_CORS_ALLOW_ORIGIN"),
         "s3.public_url": variables.text("SERVER_URL"),
+        "s3.console_url": variables.text("BROWSER_REDIRECT_URL"),
+        "s3.console_redirect": False in (variables.switch("BROWSER"), variables.switch("BROWSER_REDIRECT")) and "off",
         "s3.new_bucket_encryption": variables.switch("KMS_AUTO_ENCRYPTION") and "default",
         "compress": variables.switch("COMPRESSION_ENABLE", "COMPRESS"),
     }

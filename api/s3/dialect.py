@@ -98,8 +98,8 @@ class S3Dialect:
         return self._with_ids(await self._control.handle(request), request.request_id)
 
     async def respond(self, request: Request, *, shows_missing: bool = False) -> Response:
-        """The response to an operation of S3. With `shows_missing`, a caller who may read a key learns that it is
-        missing even without the right to list."""
+        """The response to an operation of S3. With `shows_missing` or `like_minio`, a caller who may read a key
+        learns that it is missing even without the right to list."""
         try:
             response = await self._dispatch(request, shows_missing=shows_missing)
         except TrilithError as error:
@@ -191,7 +191,7 @@ class S3Dialect:
         try:
             response = await handler(admitted)
         except Refused as error:
-            if operation.method in ("GET", "HEAD") and not shows_missing:
+            if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
                 await self._components.authorizer.hide_missing(error, bucket, key, call, context)
             raise
         if not call.authority.confirmed:

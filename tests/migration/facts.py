@@ -15,7 +15,15 @@ _HEADERS = re.compile(
     r"content-.*|cache-control|expires|etag|last-modified|"
     r"x-amz-(meta-.*|object-lock-.*|server-side-encryption(-aws-kms-key-id)?|checksum-(crc32c?|sha.*)|expiration)"
 )
-_TRIED = ("/plain/a0", "/plain/sizes/1", "/plain/home/ann/own", "/versions/revived", "/secret/kms", "/locked/held")
+_TRIED = (
+    "/plain/a0",
+    "/plain/absent",
+    "/plain/sizes/1",
+    "/plain/home/ann/own",
+    "/versions/revived",
+    "/secret/kms",
+    "/locked/held",
+)
 
 
 def read_facts(store, keys):
@@ -104,7 +112,7 @@ def _rights(store, buckets):
         assert response.status < 500, response
         return response.status not in (401, 403)
 
-    for path in (*_TRIED, *["/public/page"] * (store.key is None)):
+    for path in (*_TRIED, *["/public/page", "/public/absent"] * (store.key is None)):
         if (bucket := path.split("/")[1]) in buckets:
             yield f"read {path}", may("GET", path)
             yield f"list {bucket}", may("GET", f"/{bucket}", {"list-type": "2"})

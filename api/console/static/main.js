@@ -25,6 +25,7 @@ import { call, may, onEnd } from "./parts/api.js";
 import { Problem, useLoaded } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
 import { Notices, failed } from "./parts/notices.js";
+import { useIamOffers } from "./parts/offers.js";
 import { to, useRoute } from "./parts/route.js";
 import { Uploads } from "./uploads/panel.js";
 
@@ -76,7 +77,11 @@ function Frame({ session, onSignOut }) {
     isFirst.current = false;
   }, [place]);
 
-  const shown = Object.entries(PAGES).filter(([, { icon, needs }]) => icon && (!needs || may(session, needs)));
+  const isOffered = useIamOffers(session, {
+    ...(may(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
+    ...(!session.role && !session.dn && { keys: "ListAccessKeys" }),
+  });
+  const shown = Object.entries(PAGES).filter(([name, { icon, needs }]) => icon && isOffered(name) && (!needs || may(session, needs)));
   const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
   const isCurrent = (name) => name === current || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`

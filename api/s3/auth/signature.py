@@ -22,6 +22,7 @@ from api.s3.auth.claims import Claim, ClaimV2, ClaimV4
 from api.s3.auth.payload import HEADER as PAYLOAD_HEADER
 from api.s3.auth.payload import Chunked, Payload, parse_payload
 from api.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
+from api.s3.auth.proxied import before_proxies, proxy_hint
 from api.s3.auth.signing_key import (
     ALGORITHM,
     S3_ALONE,
@@ -49,7 +50,7 @@ from cluster.errors import Refused
 
 _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
-_NEEDS_SIGNATURE = re.compile("host|x-amz-.*|content-md5", re.DOTALL)
+_NEEDS_SIGNATURE = re.compile(r"host|x-amz-(?!cf-id\Z).*|content-md5", re.DOTALL)  # CloudFront adds its id
 
 _keys = SigningKeys()
 
@@ -188,8 +189,13 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
             if cached is None:
                 _keys.keep(secret, claim.scope, key)
             return key
+    for former in before_proxies(request, claim.signed_headers):
+        for canonical in canonical_requests(former, claim.signed_headers, claim.payload_hash):
+            if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
+                return key
+    hint = proxy_hint(request, claim.signed_headers)
     to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
-    raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0])
+    raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
 
 
 @lru_cache(maxsize=32)

@@ -251,7 +251,9 @@ def check_skew(signed_at: float, sent: str, now: float) -> None:
 # ---- errors
 
 
-def does_not_match(access_key: str, provided: str, to_sign: str, canonical_request: str = "") -> Refused:
+def does_not_match(
+    access_key: str, provided: str, to_sign: str, canonical_request: str = "", hint: str = ""
+) -> Refused:
     """SignatureDoesNotMatch with S3's details: the text that was signed here, but never the right signature, nor
     a client's key."""
     detail = {"AWSAccessKeyId": access_key, "StringToSign": without_keys(to_sign), "SignatureProvided": provided}
@@ -260,7 +262,7 @@ def does_not_match(access_key: str, provided: str, to_sign: str, canonical_reque
     return Refused(
         "SignatureDoesNotMatch",
         "The request signature we calculated does not match the signature you provided. "
-        "Check your key and signing method.",
+        f"Check your key and signing method.{hint}",
         detail=detail,
     )
 

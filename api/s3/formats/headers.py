@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 from api.access.principal import Principal
 from api.http.conditions import parse_shown_ms
+from api.http.sandbox import sandbox_for
 from api.operations.values import Description, Written
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
@@ -134,15 +135,16 @@ def _encode_word(value: str) -> str:
 
 
 def override_headers(
-    headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal
+    headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal, *, like_minio: bool = False
 ) -> list[tuple[str, str]]:
     """Apply the `response-*` parameters of a query. Raises Refused (InvalidRequest, InvalidArgument)."""
     overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES and value}
     if not overrides:
         return headers
-    if caller.kind == "anonymous":
+    if caller.kind == "anonymous" and not like_minio:
         raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
-    return [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
+    found = [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
+    return [*found, *sandbox_for(found)] if caller.kind == "anonymous" else found  # a link can make any upload a page
 
 
 def refuse_version_id(query: Mapping[str, str]) -> None:

@@ -109,7 +109,8 @@ class CopyHandler:
                 source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
             )
         except Refused as error:
-            await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
+            if not request.like_minio:
+                await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
             raise no_such_key(s3_refusal(error, source.key), request.key) from None
         checksum = elements_of(written.checksums, part_count(written.etag))
         return xml_response(

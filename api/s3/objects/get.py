@@ -28,7 +28,7 @@ from api.operations.lifecycles import Lifecycles
 from api.operations.object_reads import Need, refuse_archived
 from api.operations.objects import Objects
 from api.operations.values import Unlocked, shown_version
-from api.s3.formats.headers import REDIRECT, object_headers, override_headers, version_headers
+from api.s3.formats.headers import OVERRIDES, REDIRECT, object_headers, override_headers, version_headers
 from api.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.formats.replication import replication_headers
@@ -63,7 +63,7 @@ class DownloadHandlers:
         version = found.version
         if not head and version.storage_class is not None:
             refuse_archived(found, request.key)
-        if part is None and found.bucket.edge_responses:
+        if part is None and found.bucket.edge_responses and request.query.keys().isdisjoint(OVERRIDES):
             note_for_edges(found, request.key, request.call)
         unlocked, customer_key = Unlocked(found), parse_customer_key(request.request)
         if version.encryption is not None or customer_key is not None:
@@ -120,7 +120,7 @@ class DownloadHandlers:
 def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -> list[tuple[str, str]]:
     stored = object_headers(found.version) + class_headers(found.version)
     if request.query:
-        stored = override_headers(stored, request.query, request.call.principal)
+        stored = override_headers(stored, request.query, request.call.principal, like_minio=request.like_minio)
     stored = with_cache_headers(stored, found, request.request.headers, request.call)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:

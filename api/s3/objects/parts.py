@@ -80,7 +80,8 @@ class PartHandlers:
                 source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
             )
         except Refused as error:
-            await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
+            if not request.like_minio:
+                await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
             raise s3_refusal(error, source.key) from None
         checksum = elements_of(stored.checksums, with_type=False)
         document = copy_result("CopyPartResult", stored.created_ms, stored.etag, checksum)

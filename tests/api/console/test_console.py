@@ -7,8 +7,9 @@ import pytest
 from api.console.traffic import quantile
 from cluster.config import S3Config
 from tests.api.console.signed_in import Browser
+from tests.api.s3.permissions.users import allow, user
 from tests.api.users import ANN_SECRET, add_ann_and_bob
-from tests.api.whole_cluster import refused, running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 
 PAGE = b"<script>alert(1)</script>"
 
@@ -18,7 +19,7 @@ async def test_browsers_are_led_to_the_console_and_get_its_files() -> None:
         browser = Browser(cluster)
         for path in ("/", "/console"):
             answer = await browser.visit("GET", path)
-            assert (answer.status, answer.headers["location"]) == (302, "/console/")
+            assert (answer.status, answer.headers["location"]) == (302, "console/")
         page = await browser.visit("GET", "/console/")
         assert page.body.startswith(b"<!doctype html>")
         assert page.headers["content-type"] == "text/html; charset=utf-8"
@@ -27,6 +28,30 @@ async def test_browsers_are_led_to_the_console_and_get_its_files() -> None:
         for path in ("/console/../api/app.py", "/console/console.py", "/consolex", "/console//etc/passwd"):
             refused(await browser.visit("GET", path), 404, "NoSuchPath")
         refused(await browser.visit("POST", "/console/", b"x"), 405, "MethodNotAllowed")
+
+
+async def test_the_console_works_below_the_configured_path_and_at_its_own_port() -> None:
+    async with running_cluster(chunkds=0, s3=S3Config(console_url="https://example.com/minio/ui")) as cluster:
+        proxied, direct, below = Browser(cluster, "example.com"), Browser(cluster), "/minio/ui/console/"
+        assert (await proxied.visit("GET", "/login")).headers["location"] == below
+        assert (await direct.visit("GET", "/browser/a/b")).headers["location"] == "../../console/#/buckets/a"
+        assert f"Path={below};" in (await proxied.sign_in()).headers["set-cookie"]
+        key = {"access_key": ACCESS, "secret_key": SECRET}
+        for path in (below, "/console/"):
+            answer = await direct.call("POST", "/session", key, x_console=path, origin="https://example.com")
+            assert {f"Path={path}", "Secure"} <= {*answer.headers["set-cookie"].split("; ")}
+        answer = await proxied.call("POST", "/session", key, x_console="/other/console/", origin="https://example.com")
+        assert answer.json["message"].endswith("MINIO_BROWSER_REDIRECT_URL to https://example.com/other/")
+        assert "set-cookie" not in answer.headers
+
+
+async def test_a_session_is_offered_the_pages_that_it_may_use() -> None:
+    async with running_cluster(chunkds=0) as cluster:
+        own = allow("ListBucket", "default", StringLike={"s3:prefix": "own/*"})
+        key, browser = await user(cluster, "ann", own, allow("GetBucketCORS", "default")), Browser(cluster)
+        await browser.sign_in(key.access, key.secret)
+        for prefix, pages in (("", ["settings"]), ("own/", ["search", "changes", "settings"])):
+            assert (await browser.call("GET", f"/offers?bucket=default&prefix={prefix}")).json["pages"] == pages
 
 
 async def test_requests_from_pages_of_other_sites_are_refused() -> None:

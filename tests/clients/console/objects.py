@@ -31,7 +31,7 @@ def names(page: Page) -> list[str]:
 
 def choose(page: Page, *files: Path) -> None:
     """Choose files to upload."""
-    page.locator("main input[type=file]").set_input_files(files)
+    page.locator("main input[type=file][multiple]").set_input_files(files)
 
 
 def upload_and_look(visitor: Visitor, folder: Path) -> None:

@@ -313,7 +313,7 @@ def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: s
     ann = Visitor(browser, url, phone=True, dark=True)
     ann.sign_in(*key)
     ann.settle()
-    assert ann.page.locator("nav[aria-label=Pages] a").all_inner_texts() == ["Buckets", "My keys"]
+    assert ann.page.locator("nav[aria-label=Pages] a").all_inner_texts() == ["Buckets"]
     assert ann.page.locator("tr[data-row] a.main").all_inner_texts() == ["pictures"]
     ann.go("users")
     ann.see("There is no such page")

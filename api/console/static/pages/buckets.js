@@ -10,6 +10,7 @@ import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
 import { count, plural, size, when } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { notify } from "../parts/notices.js";
+import { useOffers } from "../parts/offers.js";
 import { go, to } from "../parts/route.js";
 import { Rows } from "../parts/rows.js";
 
@@ -38,20 +39,21 @@ async function loadBuckets(session, signal) {
 }
 
 // The cells of a bucket. Its usage is a request for each bucket in view.
-function Bucket({ bucket, status, targets }) {
+function Bucket({ bucket, session, status, targets }) {
   const { data: about } = useLoaded((signal) => call("GET", bucketPath(bucket.name), undefined, { signal }), [bucket.name]);
   const { name, created, versioning, object_lock: locked, encrypted, coded, copies, places } = { ...bucket, ...about };
   const first = places?.[0]?.slice(name.length + 1) ?? "";
+  const isOffered = useOffers(session, name);
   return html`
     <td><div class="marked"><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
       <${Exposure} bucket=${name} />
-      ${about && html`<${BucketFailures} about=${about} status=${status} targets=${targets} />`}
+      ${about && html`<${BucketFailures} about=${about} status=${status} targets=${targets} hasSettings=${isOffered("settings")} />`}
       ${Object.entries({ versions: versioning === "enabled", lock: locked, encrypted }).map(([text, isOn]) => isOn && html`<${Badge} kind="spare">${text}<//>`)}</div></td>
     <td class="scheme spare">${coded ? `coded ${coded}` : copies && plural(copies, "copy", "copies")}</td>
     <td class="number spare">${about && count(about.objects)}</td>
     <td class="number">${about && size(about.bytes)}</td>
     <td class="time">${when(created)}</td>
-    <td class="action"><a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a></td>
+    <td class="action">${isOffered("settings") && html`<a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a>`}</td>
   `;
 }
 
@@ -71,7 +73,7 @@ export function Buckets({ session, status }) {
     notify(`The bucket ${name} is ready.`);
     go(["buckets", name, ""]);
   }
-  const row = (index) => html`<${Bucket} bucket=${shown[index]} status=${status.data} targets=${targets.data?.targets} />`;
+  const row = (index) => html`<${Bucket} bucket=${shown[index]} session=${session} status=${status.data} targets=${targets.data?.targets} />`;
   return html`
     <main class="full">
       <header class="title">

@@ -14,7 +14,8 @@ export class Failure extends Error {
 let ended = () => {};
 export const onEnd = (handler) => { ended = handler; };
 
-export const HEADERS = { "x-console": "1" };
+// A proxy may serve the console below a path, which the server needs for the cookie.
+export const HEADERS = { "x-console": new URL(".", location.href).pathname };
 
 // The JSON of a response, null if it has none. Raises Failure. `body`: a value, sent as JSON.
 export async function call(method, path, body, { headers, signal } = {}) {
@@ -117,7 +118,7 @@ export function reachedOrigin({ origins, cluster_id: cluster }) {
 // Without an origin, the console relays the object.
 async function linkAt(origin, wanted) {
   const { url } = await call("POST", "/links", { ...wanted, origin });
-  return origin ? url : location.origin + url;
+  return origin ? url : new URL("..", location.href).href + url.slice(1);
 }
 
 // A link to an object that others can use.

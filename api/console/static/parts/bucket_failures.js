@@ -6,10 +6,10 @@ import { useLoaded } from "./fields.js";
 import { to } from "./route.js";
 
 // `about` is the bucket's metadata. `status` and `targets` are missing unless the session is an administrator's.
-export function BucketFailures({ about, status, targets = [] }) {
+export function BucketFailures({ about, status, targets = [], hasSettings }) {
   const { name, versioning, rewriting, coded, copies, disks } = about;
   const { data } = useLoaded((signal) => versioning === "enabled" && call("GET", bucketPath(name, "/replication"), undefined, { signal }), [name]);
-  const settings = ["settings", name];
+  const settings = hasSettings ? ["settings", name] : ["buckets", name, ""];
   const found = [
     [status?.feeds?.full.includes(name), "refuses changes", ["overview"]],
     [coded ? status?.codings?.some(({ k, m, carried }) => `${k}+${m}` === coded && !carried) : disks < copies, "too few disks", settings],

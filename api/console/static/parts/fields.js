@@ -93,11 +93,11 @@ export const Copied = ({ label, text }) => html`
 `;
 
 // A button that lets somebody choose files. `onFiles` gets the input.
-export function FileButton({ className, multiple, onFiles, children }) {
+export function FileButton({ className, multiple, folder, onFiles, children }) {
   const input = useRef();
   return html`
     <button type="button" class=${className} onClick=${() => input.current.click()}>${children}</button>
-    <input type="file" hidden multiple=${multiple} ref=${input} onChange=${() => onFiles(input.current)} />
+    <input type="file" hidden multiple=${multiple} webkitdirectory=${folder} ref=${input} onChange=${() => onFiles(input.current)} />
   `;
 }
 

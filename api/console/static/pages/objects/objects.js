@@ -8,6 +8,7 @@ import { Empty, FileButton, Problem, useLoaded } from "../../parts/fields.js";
 import { count, lastName, plural, size, when } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { failed } from "../../parts/notices.js";
+import { useOffers } from "../../parts/offers.js";
 import { go, to } from "../../parts/route.js";
 import { Rows } from "../../parts/rows.js";
 import { filesOfDrop, filesOfInput } from "../../uploads/files.js";
@@ -78,7 +79,7 @@ function useSelection(place) {
   return { ...state, clear, toggle, set: (keys, everything = false) => setState({ keys: new Set(keys), everything }) };
 }
 
-export function Objects({ route }) {
+export function Objects({ route, session }) {
   const { name: bucket, rest, query } = route;
   const folder = rest.slice(0, rest.lastIndexOf("/") + 1);
   const starts = rest.slice(folder.length); // of a right such as `photos/2026-`
@@ -87,6 +88,7 @@ export function Objects({ route }) {
   const [dialog, setDialog] = useState(null);
   const listing = useListing(bucket, folder, typed || starts, isDeleted);
   const about = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
+  const isOffered = useOffers(session, bucket, rest);
   const place = `${bucket}/${folder}${typed}${isDeleted}`;
   const selection = useSelection(place);
   const sorting = useSorting(listing, place);
@@ -167,12 +169,13 @@ export function Objects({ route }) {
         <label class="search"><span class="hidden">Find names that begin with</span><${Icon} name="search" />
           <input type="search" placeholder="Name begins with" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>
         <div class="actions">
-          ${versioned && html`<button class="secondary" aria-pressed=${isDeleted ? "true" : "false"} onClick=${() => setDeleted(!isDeleted)}><${Icon} name="restore" /> Deleted</button>`}
-          <a class="secondary" role="button" href=${to(["search", bucket, rest])} aria-label="Search by tags and more" title="Search by tags and more"><${Icon} name="search" /></a>
-          <a class="secondary" role="button" href=${to(["timeline", bucket])} title="Snapshots and undo"><${Icon} name="clock" /> Timeline</a>
-          <a class="secondary" role="button" href=${to(["changes", bucket, folder])} aria-label="Live changes" title="Live changes"><${Icon} name="overview" /></a>
-          <a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket" title="Settings of the bucket"><${Icon} name="settings" /></a>
+          ${versioned && isOffered("deleted") && html`<button class="secondary" aria-pressed=${isDeleted ? "true" : "false"} onClick=${() => setDeleted(!isDeleted)}><${Icon} name="restore" /> Deleted</button>`}
+          ${isOffered("search") && html`<a class="secondary" role="button" href=${to(["search", bucket, rest])} aria-label="Search by tags and more" title="Search by tags and more"><${Icon} name="search" /></a>`}
+          ${isOffered("timeline") && html`<a class="secondary" role="button" href=${to(["timeline", bucket])} title="Snapshots and undo"><${Icon} name="clock" /> Timeline</a>`}
+          ${isOffered("changes") && html`<a class="secondary" role="button" href=${to(["changes", bucket, folder])} aria-label="Live changes" title="Live changes"><${Icon} name="overview" /></a>`}
+          ${isOffered("settings") && html`<a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket" title="Settings of the bucket"><${Icon} name="settings" /></a>`}
           <button class="secondary" aria-label="New folder" title="New folder" onClick=${() => setDialog("folder")}><${Icon} name="folder" /></button>
+          <${FileButton} folder className="secondary spare" onFiles=${(input) => upload(filesOfInput(input))}>Upload a folder<//>
           <${FileButton} multiple onFiles=${(input) => upload(filesOfInput(input))}><${Icon} name="upload" /> Upload<//>
         </div>
       </header>

@@ -1,4 +1,4 @@
-// Previews of images, text, video and sound. Text is shown in a frame without rights.
+// Previews of images, text, PDFs, video and sound. Text is shown in a frame without rights.
 
 import { html, useState } from "../../vendor/preact.js";
 import { ownLink } from "../../parts/api.js";
@@ -9,6 +9,7 @@ const TEXT_BYTES_MAX = 2 * 1024 * 1024;
 const LINK_S = 3600; // a video may be paused
 
 const TEXT = "text/plain; charset=utf-8";
+const PDF = "application/pdf";
 const TEXT_TYPES = /^(text\/|application\/(.*\+)?(json|xml|yaml|toml|javascript|sql|x-sh))/;
 
 // For objects without a telling type, as many clients store them.
@@ -16,27 +17,28 @@ const BY_NAME = [
   [/\.(avif|bmp|gif|ico|jpe?g|png|svg|webp)$/i, "image/"],
   [/\.(m4v|mov|mp4|ogv|webm)$/i, "video/"],
   [/\.(aac|flac|m4a|mp3|oga|ogg|opus|wav)$/i, "audio/"],
+  [/\.pdf$/i, PDF],
   [/\.(c|cfg|conf|cpp|css|csv|go|h|html?|ini|java|js|json|jsonl|log|md|mjs|py|rb|rs|rst|sh|sql|svg|toml|ts|tsv|txt|xml|ya?ml)$/i, "text/"],
 ];
 
-const ICONS = { image: "image", video: "video", audio: "video", text: "file" };
+const ICONS = { image: "image", video: "video", audio: "video", text: "file", pdf: "file" };
 
-// { kind, icon } of an object: image, video, audio, text, or '' for all others.
+// { kind, icon } of an object: image, video, audio, text, pdf, or '' for all others.
 export function kindOf({ key, content_type: type = "" }) {
   const known = !type || type === "application/octet-stream" || type === "binary/octet-stream"
     ? BY_NAME.find(([name]) => name.test(key))?.[1] ?? ""
     : type;
-  const kind = TEXT_TYPES.test(known) ? "text" : known.split("/")[0];
+  const kind = TEXT_TYPES.test(known) ? "text" : known.startsWith(PDF) ? "pdf" : known.split("/")[0];
   return kind in ICONS ? { kind, icon: ICONS[kind] } : { kind: "", icon: "file" };
 }
 
 export function Preview({ bucket, entry }) {
   const { kind } = kindOf(entry);
   const tooLong = kind === "text" && entry.size > TEXT_BYTES_MAX;
-  const shown = kind && !tooLong && entry.size > 0;
-  const content_type = kind === "text" ? TEXT : undefined;
+  const shown = kind && !tooLong && entry.size > 0 && (kind !== "pdf" || navigator.pdfViewerEnabled);
+  const content_type = { text: TEXT, pdf: PDF }[kind];
   const made = useLoaded(
-    () => (shown ? ownLink(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type }) : ""),
+    () => (shown ? ownLink(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type, inline: true }) : ""),
     [bucket, entry.key, entry.version_id],
   );
   const [isBroken, setBroken] = useState(false);
@@ -53,6 +55,8 @@ export function Preview({ bucket, entry }) {
       return html`<div class="preview video"><video src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
     case "audio":
       return html`<div class="preview audio"><audio src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
+    case "pdf": // the viewer does not start in a sandbox; the link fixes the type, so this is never a page
+      return html`<iframe class="preview pdf" src=${made.data} title=${`Preview of ${name}`} />`;
     default:
       return html`<iframe class="preview text" sandbox="" src=${made.data} title=${`Preview of ${name}`} />`;
   }

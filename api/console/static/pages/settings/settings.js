@@ -8,6 +8,7 @@ import { plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { failed, notify } from "../../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../../parts/policy_editor.js";
+import { useOffers } from "../../parts/offers.js";
 import { go, to } from "../../parts/route.js";
 import { Tags } from "../../parts/tags.js";
 import { BucketEncryption } from "../encryption.js";
@@ -132,6 +133,7 @@ const Group = ({ name, children }) => html`<h2 class="heading" id=${`settings-${
 
 export function Settings({ route, session, status }) {
   const bucket = route.name;
+  const isOffered = useOffers(session, bucket);
   const [isEnding, setEnding] = useState(false);
   const [round, setRound] = useState(0);
   const change = () => setRound((number) => number + 1);
@@ -161,7 +163,7 @@ export function Settings({ route, session, status }) {
         <${Versions} bucket=${bucket} round=${round} />
         <${Section} title="Snapshots and history">
           <div class="inline"><span>They let you undo changes, also without versions.</span>
-            <a class="secondary" role="button" href=${to(["timeline", bucket])}>Open the timeline</a></div>
+            ${isOffered("timeline") && html`<a class="secondary" role="button" href=${to(["timeline", bucket])}>Open the timeline</a>`}</div>
         <//>
         <${BucketLock} bucket=${bucket} onChange=${change} />
         <${BucketEncryption} bucket=${bucket} />

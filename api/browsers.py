@@ -1,0 +1,96 @@
+"""What the object port does for browsers, around the router: it protects the console, and answers as MinIO does."""
+
+from collections.abc import Awaitable, Mapping
+from contextlib import suppress
+from copy import replace
+from urllib.parse import urlsplit
+
+from api.http.messages import Handler, Request, Response, parse_query
+from api.http.ports import PortName
+from api.http.sandbox import sandbox_for
+from api.router import Router
+from api.s3.auth.signature import is_signed
+from api.s3.protocol.address import host_name
+from cluster.config import S3Config
+from cluster.errors import Refused
+
+_TO_CONSOLE = frozenset({b"/", b"/index.html", b"/minio", b"/minio/", b"/minio/login"})
+
+
+class Browsers:
+    """`handle` takes the place of the router's. `ports` has the numbers of this process's ports."""
+
+    def __init__(self, router: Router, section: S3Config, ports: Mapping[PortName, int]) -> None:
+        self._router = router
+        self._section = section
+        self._ports = ports
+        self._console = urlsplit(section.console_url)
+        self._route: Handler = self._like_minio if section.like_minio else router.handle
+        self.handle: Handler = self._apart_from_console if section.console_url else self._route
+
+    async def _apart_from_console(self, request: Request) -> Response:
+        response = await self._route(request)
+        is_page = request.method == "GET" and self._may_share_origin(request)
+        return response.with_headers(sandbox_for(response.headers)) if is_page else response
+
+    def _may_share_origin(self, request: Request) -> bool:
+        """Whether a browser may have this response at the console's origin. A proxy can replace the Host header, so a
+        console below a path shares every host that is not known to be another."""
+        host, console = request.headers.get("host", "").lower(), self._console
+        if not console.path.strip("/"):
+            return host == console.netloc.lower().removesuffix(":443").removesuffix(":80")
+        if (name := host_name(host)) == host_name(console.netloc):
+            return True
+        is_public_url = host == urlsplit(self._section.public_url).netloc and name not in ("localhost", "127.0.0.1")
+        return not (is_public_url or self._router.is_of_bucket(request.headers))
+
+    def _like_minio(self, request: Request) -> Awaitable[Response]:
+        headers = request.headers
+        if "authorization" in headers:
+            if headers["authorization"][:3] == "AWS" or not _has_foreign_credentials(request):
+                return self._router.handle(request)
+            request = replace(request, headers={name: headers[name] for name in headers if name != "authorization"})
+        if request.method not in ("GET", "HEAD") or b"Signature=" in request.query:
+            return self._router.handle(request)
+        return self._public_read(replace(request, query=_readable(request.query)) if request.query else request)
+
+    async def _public_read(self, request: Request) -> Response:
+        response = await self._router.handle(request)
+        if response.status == 401:  # the REST API's challenge would hide public buckets named `objects` or `buckets`
+            request.notes.resource = ""
+            found = await self._router.s3.handle(request)
+            return response if found.error_code in ("AccessDenied", "NoSuchBucket") else found
+        if response.status in (403, 404) and (console := self._console_for(request)):
+            return Response(307, (("location", console), ("cache-control", "no-store")), length=0)
+        return response
+
+    def _console_for(self, request: Request) -> str:
+        """The URL of the console, if a person has opened this port to find the console."""
+        headers, host = request.headers, request.headers.get("host", "")
+        is_person = (
+            request.path in _TO_CONSOLE and "Mozilla" in headers.get("user-agent", "") and "origin" not in headers
+        )
+        if not is_person or self._section.console_redirect == "off" or self._router.is_of_bucket(headers):
+            return ""
+        if self._section.console_url:
+            is_loop = (host, request.path.decode().strip("/")) == (self._console.netloc, self._console.path.strip("/"))
+            return "" if is_loop else self._section.console_url.rstrip("/") + "/"
+        scheme = "https" if request.tls_version else "http"
+        return f"{scheme}://{host_name(host)}:{self._ports['operator']}/" if host and not request.edge else ""
+
+
+def _has_foreign_credentials(request: Request) -> bool:
+    """Whether the Authorization header is meant for a proxy or an application, which adds it to every request."""
+    scheme, _, value = request.headers["authorization"].lower().partition(" ")
+    is_web_token = scheme == "bearer" and ":" not in value and value.count(".") == 2  # RFC 7519
+    return is_web_token or (scheme in ("basic", "bearer") and is_signed("", request.query))
+
+
+def _readable(query: bytes) -> bytes:
+    """The query without the repeated and undecodable parameters that trackers and cache busters add to links."""
+    kept: dict[str, bytes] = {}
+    for item in query.split(b"&"):
+        with suppress(Refused):
+            for name in parse_query(item):
+                kept.setdefault(name, item)
+    return b"&".join(kept.values())
