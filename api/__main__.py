@@ -20,6 +20,7 @@ import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one)
 # ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role
 from api.server.connection_limits import tls_context
+from api.server.kept_ports import restart_if_kept
 from api.server.lifetime import tune_process
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused, Unavailable
@@ -66,10 +67,12 @@ def main() -> RoleExit:
         return RoleExit.CONFIG
     tune_process()
     try:
-        return trio.run(run_role, config, node, me, credentials, cluster_key, ports)
+        if (code := trio.run(run_role, config, node, me, credentials, cluster_key, ports)) == RoleExit.AGAIN:
+            restart_if_kept()
     except Exception:
         log.exception("failed")
         return RoleExit.INTERNAL
+    return code
 
 
 def fit_connections(config: Config, files: int) -> Config:

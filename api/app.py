@@ -186,7 +186,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
-    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root.access_key)
+    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root.account_id)
     keyring, keys, authorizer = build_access_control(meta, sealer, root, regions.of, ldap.open, key_uses)
     operations = Operations.over(
         meta,
@@ -235,7 +235,10 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
     key_problems = KeyProblems(data.keys)
     status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
-    admin = AdminDialect(Components(iam.services, data.authorizer, operations, status.read), data.buffers)
+    targets, named_keys = Targets(meta, sealer, examine), KeyAdministration(meta, data.keys, key_problems)
+    admin = AdminDialect(
+        Components(iam.services, data.authorizer, operations, status.read, config, targets, named_keys), data.buffers
+    )
     router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
     browsers = Browsers(router, config.s3, process.ports)
     edges = Registry(meta, deadline_s)
@@ -311,7 +314,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         edges_blueprint(meta, config, lambda: own_listener(config, name, parts.process.ports["object"]), status.read),
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
-        declarations_blueprint(meta, config, parts.sealer, keyring.root),
+        declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         maintenance_blueprint(config, meta, nodes, status.read),
         metrics_blueprint(metrics),

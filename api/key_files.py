@@ -1,6 +1,6 @@
 """Reloads the root key and the cluster keys when their files are replaced while the process runs.
 
-The root key's access key stays the same, because it identifies root's account, which owns buckets.
+The root key's access key changes only at a start.
 """
 
 import time

@@ -2,6 +2,7 @@
 
 import math
 import os
+import signal
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -17,10 +18,11 @@ from api.admission.rates import BURST_S
 from api.app import Apps, compose
 from api.data.relay import Topic
 from api.host_sync.follower import HostSync
-from api.host_sync.restarts import wait_until_outdated
+from api.host_sync.restarts import is_outdated, wait_until_outdated
 from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from api.host_sync.turns import STEADY_S, wait_for_turn
 from api.server.certificates import Certificate
+from api.server.kept_ports import keep_ports, restart_if_kept, was_restarted
 from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import closed_port, open_public_port
 from api.server.server import serve
@@ -76,15 +78,36 @@ def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
 async def run_role(
     config: Config, node: ApiConfig, me: NodeIdentity, credentials: Credentials, cluster_key: bytes, ports: Ports
 ) -> RoleExit:
-    """Serve until SIGTERM or SIGINT, or until the settings have changed."""
-    stopping = trio.Event()
+    """Serve until SIGTERM or SIGINT, until the settings have changed, or until a restart is requested."""
+    stopping, shutdown_s = trio.Event(), config.timings.shutdown_s
+    is_terminated = restarts = False
+
+    async def await_end(task_status: trio.TaskStatus[None]) -> None:
+        nonlocal is_terminated
+        await await_signal(stopping, shutdown_s, task_status=task_status)
+        is_terminated = True
+
+    async def await_restart(task_status: trio.TaskStatus[None]) -> None:
+        nonlocal restarts
+        with trio.open_signal_receiver(signal.SIGURG) as requests:
+            task_status.started()
+            if was_restarted() and is_outdated(config):  # the request came while this process was starting
+                keep_ports()
+                restart_if_kept()
+            await anext(requests)
+        _log.info("stopping", reason="a restart was requested")
+        restarts = True
+        keep_ports()
+        begin_shutdown(stopping, shutdown_s)
+
     async with trio.open_nursery() as nursery:
-        await nursery.start(await_signal, stopping, config.timings.shutdown_s)
+        await nursery.start(await_restart)
+        await nursery.start(await_end)
         await catch_up(config, me)
         nursery.start_soon(allow_idling, config)
         code = await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
-    return code
+    return RoleExit.DONE if is_terminated else RoleExit.AGAIN if restarts else code
 
 
 async def run_api(

@@ -40,12 +40,15 @@ PLAN_SUFFIX = ".replacing"
 MISSING = "missing"
 """`trilith server` sets the folder of a node to `missing/NAME` while no given folder that responds has the node."""
 
-_DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+AUDIT_TOKEN_USER = "$authorization"  # noqa: S105 - a name
+"""The password of this user in `audit.webhook` is sent as the whole Authorization header."""
+
+DOMAIN = re.compile(r"[a-z0-9]([a-z0-9._-]{0,251}[a-z0-9])?")
 KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 """The name of a named key."""
 
-_REGION = re.compile(r"[a-z0-9-]{1,63}")
-_ORIGIN = re.compile(r"https?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
+_REGION = re.compile(r"[A-Za-z0-9_-]{1,63}")
+_ORIGIN = re.compile(r"https?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
 _NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,62}")
 """Node names are used in file names, certificates and the log."""
 
@@ -442,13 +445,13 @@ def _invalid_names(names: list[str]) -> str | None:
 
 def _invalid_s3(section: S3Config) -> str | None:
     for domain in section.domains:
-        if not _DOMAIN.fullmatch(domain):
+        if not DOMAIN.fullmatch(domain):
             return f"s3.domains has {domain!r}; a domain has lower-case letters, digits, dots, hyphens, and no port"
     for name in section.websites:
-        if not _DOMAIN.fullmatch(domain := name.removeprefix("*.")) or domain in section.domains:
+        if not DOMAIN.fullmatch(domain := name.removeprefix("*.")) or domain in section.domains:
             return f"s3.websites has {name!r}; it must be like www.example.com or *.example.com, and not in s3.domains"
     if section.region is not None and not _REGION.fullmatch(section.region):
-        return f"s3.region is {section.region!r}; it must be 1 to 63 lower-case letters, digits and hyphens"
+        return f"s3.region is {section.region!r}; it must be 1 to 63 letters, digits, hyphens and underscores"
     if section.new_bucket_encryption and not KEY_NAME.fullmatch(section.new_bucket_encryption):
         return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):

@@ -129,11 +129,17 @@ def file_version(file: Path) -> tuple[int, int] | None:
     return found.st_ino, found.st_mtime_ns
 
 
-class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An access key and its secret."""
+class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """An access key and its secret. A root key that was renamed has its first name in `account`."""
 
     access_key: str
     secret_key: str
+    account: str = ""
+
+    @property
+    def account_id(self) -> str:
+        """For the root key, the canonical id of its account, which owns buckets and users and so never changes."""
+        return self.account or self.access_key
 
     def __repr__(self) -> str:
         return f"Credentials({self.access_key!r}, [hidden])"

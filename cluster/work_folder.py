@@ -38,10 +38,16 @@ FINDINGS_FILE = "folders.json"
 UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""
 
+MINIO_CONFIG_FILE = "minio-config.json"
+"""What `mc admin config` has set (`api.minio_config.stored`)."""
+
+RETIRED_FILE = "credentials.retired"
+"""Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""
+
 OWN_FILES = (
     *("cluster.toml", "cluster.key", "credentials.json", "credentials.json.accepted", "metrics.token"),
     *("recipient.secret", "shared.json", "members.json", "address.json", "restored.json", "restoring"),
-    *("joining.json", "variables.applied", "settings.applied.toml"),
+    *("joining.json", "variables.applied", "settings.applied.toml", MINIO_CONFIG_FILE, RETIRED_FILE),
 )
 """The small files of a cluster's folder, beside those in `tls`."""
 

@@ -70,8 +70,9 @@ class Keyring:
         self._sealer = sealer
         self._clock = clock
         self._now = now
-        self._roots: tuple[KnownKey, ...] = (_root(root_key.access_key, root_key.secret_key),)
-        self.root = root_key.access_key
+        self._roots: tuple[KnownKey, ...] = (_root(root_key.account_id, root_key.secret_key),)
+        self.root_key = root_key.access_key
+        self.root = root_key.account_id
         """The canonical id of root's account."""
         self._decoy = random_credentials().secret_key
         self._cache: dict[str, KnownKey] = {}
@@ -117,7 +118,7 @@ class Keyring:
                 found = await self._query(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None
-        if self._uses is not None and access_key != self.root:
+        if self._uses is not None and access_key != self.root_key:
             self._uses.note(access_key, service, region)
         return found
 
@@ -148,7 +149,7 @@ class Keyring:
 
     def mark(self, principal: Principal) -> tuple[str, bytes]:
         """The access key of a principal without a session, and the mark of its secret, for a session of it."""
-        return principal.access_key or self.root, self._sealer.mark(principal.secret)
+        return principal.access_key or self.root_key, self._sealer.mark(principal.secret)
 
     async def key_behind(self, principal: Principal, *, deadline: float, trace_id: str = "") -> KnownKey | None:
         """The access key that a principal ends with: its own, or the one that its temporary credentials were made with.
@@ -197,11 +198,11 @@ class Keyring:
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> KnownKey:
         """A key with the secret that has this mark. Raises Refused (InvalidCredentials)."""
-        if access_key == self.root or not fresh:
+        if access_key == self.root_key or not fresh:
             for known in self._variants(self._current_key(access_key)):
                 if self._sealer.has_mark(known.secret, mark):
                     return known
-        found = None if access_key == self.root else await self._query(access_key, deadline, trace_id)
+        found = None if access_key == self.root_key else await self._query(access_key, deadline, trace_id)
         if found is None or not self._sealer.has_mark(found.secret, mark):
             raise _gone()
         return found
@@ -209,13 +210,13 @@ class Keyring:
     def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
         """Use another secret for root's key, and accept `also` others; False if nothing changes. Raises Refused
         (BadKeys) for another access key."""
-        if key.access_key != self.root:
-            message = f"the root key is {self.root!r}, not {key.access_key!r}: only its secret can change"
+        if key.access_key != self.root_key:
+            message = f"the root key is {self.root_key!r}, not {key.access_key!r}: only its secret can change"
             raise Refused("BadKeys", message)
         secrets_now = dict.fromkeys((key.secret_key, *also))
         if [known.secret for known in self._roots] == [*secrets_now]:
             return False
-        self._roots = tuple(_root(key.access_key, secret) for secret in secrets_now)
+        self._roots = tuple(_root(self.root, secret) for secret in secrets_now)
         self._sessions.clear()
         return True
 
@@ -236,10 +237,10 @@ class Keyring:
     def _current_key(self, access_key: str) -> KnownKey | None:
         """The cached key, unless it is known to have changed."""
         known = self._cached_key(access_key)
-        return known if known is None or access_key == self.root or self._is_current(known) else None
+        return known if known is None or access_key == self.root_key or self._is_current(known) else None
 
     def _cached_key(self, access_key: str) -> KnownKey | None:
-        if access_key == self.root:
+        if access_key == self.root_key:
             return self._roots[0]
         known = self._cache.get(access_key)
         if known is None or self._now() >= known.expires_at:
@@ -287,8 +288,8 @@ class Keyring:
         self._cache[access_key] = known
 
 
-def _root(access_key: str, secret: str) -> KnownKey:
-    return KnownKey(Principal(access_key, "root", "root", secret=secret, sender="root key"), secret)
+def _root(account: str, secret: str) -> KnownKey:
+    return KnownKey(Principal(account, "root", "root", secret=secret, sender="root key"), secret)
 
 
 def _gone() -> Refused:

@@ -43,6 +43,8 @@ _OTHER_NAMES = {
 }
 """The names that other programs use, and the commands to suggest for each, divided by commas."""
 
+_BEFORE_SERVER = ("certs-dir", "S", "config-dir", "C", "quiet", "json", "anonymous", "compat", "no-compat")
+
 
 def _summary(entry: Entry) -> str:
     return entry.summary if isinstance(entry, Lazy) else (entry.help or "").partition("\n")[0]
@@ -58,6 +60,13 @@ class _Commands(click.Group):
             prepare_console()
         # On Windows, click would expand `*`, `~`, `$NAME` and `%NAME%` even between quotes, and so change keys.
         return super().main(*args, windows_expand_args=False, **others)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """The command of a container may begin with `minio`, which also takes some options before `server`."""
+        args = args[1:] if args[:1] == ["minio"] else args
+        if "server" in args and args[0].startswith("-") and args[0].lstrip("-").partition("=")[0] in _BEFORE_SERVER:
+            args.insert(0, args.pop(args.index("server")))
+        return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
         from api.cli.output import reporting_errors
@@ -105,8 +114,6 @@ class _Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command. Raises NoSuchCommand with a suggestion."""
-        if args[:2] == ["minio", "server"]:  # the command of a container, after the entry point of the image
-            args = args[1:]
         if args[0] == "host" and self._runs_a_host(ctx, args[1:]):
             return "host", self.get_command(ctx, "autojoin"), args[1:]
         try:

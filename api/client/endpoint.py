@@ -44,7 +44,7 @@ from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
 DEFAULT_DIRECTORY = "./data"
 
 _KEY = re.compile(r"[!-9;-~]+")  # printable ASCII without space; the colon divides access key and secret
-_SECRET = re.compile(r"[!-~]+")
+_SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")  # root may have any password of MinIO
 _KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
 _WHERE_KEYS_ARE = (

@@ -26,7 +26,7 @@ async def _create(site: Site, name: str, table: KeyTable) -> None:
     """One command stores the key with its restrictions, so that it never works without them."""
     if not table.user or not table.secret:
         raise Refused("InvalidArgument", "a new key needs a user and a secret")
-    if name == site.root:
+    if name in (site.root, site.root_key):
         raise Refused("KeyExists", "this is the root key; `trilith key rotate-root` changes its secret")
     key = AccessKey(
         name,

@@ -20,7 +20,7 @@ from cluster.typed_files import BYTES_MAX
 from metaraft.protocol.client import AccessMetadata
 
 
-def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer, root: str) -> Blueprint:
+def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer, root: str, root_key: str) -> Blueprint:
     """The routes. `root` is the canonical id of the root key's account."""
     blueprint, one_at_a_time = Blueprint("declaration", __name__), trio.Lock()
 
@@ -59,7 +59,9 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
         )
         with trio.move_on_after(APPLY_S_MAX):
             async with one_at_a_time:
-                applied = await apply(Site(meta, config, sealer, root), parse(values or {}), plan=plan)
+                applied = await apply(
+                    Site(meta, config, sealer, root, root_key=root_key), parse(values or {}), plan=plan
+                )
             changed = dict.fromkeys(f"{change.kind}.{change.name}" for change in applied.changes)
             message.notes.resource = ",".join(changed)[:1000] or message.notes.resource
             return jsonify(applied), NO_STORE

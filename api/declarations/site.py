@@ -36,13 +36,14 @@ _ROOT_NUMBER = "${account}"
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """`root` is the canonical id of the root key's account. `meta` may be a rehearsal."""
+    """`root` is the canonical id of root's account, and `root_key` its access key. `meta` may be a rehearsal."""
 
     meta: AccessMetadata
     config: Config
     sealer: Sealer
     root: str
     warnings: list[str] = field(default_factory=list)
+    root_key: str = ""
 
     @property
     def calls(self) -> MetaCalls:

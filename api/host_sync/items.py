@@ -21,6 +21,7 @@ from cluster.local.key_files import accepted_file
 from cluster.local.public import PUBLIC_FILES, extend_if_due, is_extension_of
 from cluster.local.settings import change_settings, setting_value, use_certificate
 from cluster.sealing import ClusterKeys, key_id
+from cluster.work_folder import MINIO_CONFIG_FILE
 
 ROOT_KEY = "root key"
 CLUSTER_KEY = "cluster key"
@@ -29,6 +30,7 @@ CERTIFICATE_USE = "choice of the certificate"
 """An item without content. Each version points the API processes that have a certificate of their own to the shared
 one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
 AUTHORITY = "key of the CA"
+MINIO_CONFIG = "settings of mc admin config"
 SETTING = "setting "
 """Begins the name of a setting's item, as in `setting s3.region`."""
 ADDRESS = "address of "
@@ -48,6 +50,7 @@ def files_of(config: Config, name: str) -> tuple[Path, ...]:
         ROOT_KEY: (accepted_file(config), config.path(config.identity.credentials)),
         CLUSTER_KEY: (config.path(config.identity.cluster_key),),
         CERTIFICATE: tuple(tls / file for file in PUBLIC_FILES),
+        MINIO_CONFIG: (Path(config.base, MINIO_CONFIG_FILE),),
         AUTHORITY: (tls / "ca.key",),
     }.get(name, ())
 

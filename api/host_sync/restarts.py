@@ -39,12 +39,17 @@ def needs_restart(config: Config) -> bool:
     return _written(run / _ALL) > _written(run / PID_FILE)
 
 
+def is_outdated(config: Config) -> bool:
+    """Whether the settings have changed since this process started."""
+    return _STARTED < _written(Path(config.base, RUN_NAME, _SERVICES)) <= time.time()
+
+
 async def wait_until_outdated(config: Config) -> None:
     """Return when this process should exit, to be started with new settings. Without a supervisor that is never."""
     run = Path(config.base, RUN_NAME)
     while True:
         await tick(_CHECK_S)
-        if _STARTED < _written(run / _SERVICES) <= time.time() and read_pid(run / PID_FILE) == os.getppid():
+        if is_outdated(config) and read_pid(run / PID_FILE) == os.getppid():
             return
 
 

@@ -39,6 +39,10 @@ _JSON = ("content-type", "application/json")
 
 _ERRORS = {
     "AlreadyApplied": (400, "XMinioAdminPolicyChangeAlreadyApplied"),
+    "BadConfig": (400, "XMinioConfigError"),
+    "NamedKeyExists": (409, "kms:KeyAlreadyExists"),
+    "NoSuchConfig": (404, "XMinioConfigNotFoundError"),
+    "TargetInUse": (400, "XMinioConfigError"),
     "GroupNotEmpty": (400, "XMinioAdminGroupNotEmpty"),
     "KeyExists": (400, "XMinioIAMServiceAccountNotAllowed"),
     "NoSuchAccessKey": (404, "XMinioInvalidIAMCredentials"),
@@ -61,7 +65,6 @@ _COMMANDS = {
     "kms": "kms",
     "idp": "settings",
     "config": "settings",
-    "service": "down",
     "heal": "check",
     "trace": "trace",
     "tier": "class",
@@ -104,9 +107,18 @@ class AdminDialect:
 
     @cached_property
     def _routes(self) -> Routes:
-        from api.minio_admin import access_keys, groups, policies, storage, users
+        from api.minio_admin import access_keys, config, groups, kms, policies, service, storage, users
 
-        return access_keys.ROUTES | groups.ROUTES | policies.ROUTES | storage.ROUTES | users.ROUTES
+        return (
+            access_keys.ROUTES
+            | config.ROUTES
+            | kms.ROUTES
+            | service.ROUTES
+            | groups.ROUTES
+            | policies.ROUTES
+            | storage.ROUTES
+            | users.ROUTES
+        )
 
     async def _dispatch(self, request: Request) -> Response:
         name = request.path.decode("latin-1").removeprefix("/minio/admin/v3/").removeprefix("/minio/admin/v4/")
@@ -131,8 +143,8 @@ class AdminDialect:
         query = parse_qs(request.query.decode("latin-1"))
         result = await _run(route, AdminRequest(query, body, call, {**facts, **call_facts(name, query)}, self._parts))
         if result is None:
-            return Response(route.status, length=0)
-        data = msgspec.json.encode(result)
+            return Response(route.status, route.headers, length=0)
+        data = result if isinstance(result, bytes) else msgspec.json.encode(result)
         if route.encrypts:
             data = await self._cipher.encrypt(key.secret, data)
         return Response(route.status, (_JSON,), data, length=len(data))

@@ -14,10 +14,13 @@ from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.policies.condition_keys import CALL
 from api.access.principal import Context, Facts
+from api.events.notifications.targets import Targets
 from api.iam.protocol.arns import word_for
 from api.iam.protocol.request import ITEMS_MAX, IamRequest, Services
+from api.kms.administration import KeyAdministration
 from api.operations.operations import Operations
 from api.operator.schema import StatusFacts
+from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.text import decode_json
 from metaraft.protocol.command_and_query import Query
@@ -33,6 +36,9 @@ class Components:
     authorizer: Authorizer
     operations: Operations
     status: Callable[[], Awaitable[StatusFacts]]
+    config: Config
+    targets: Targets
+    keys: KeyAdministration
 
 
 @dataclass(slots=True)
@@ -47,8 +53,13 @@ class AdminRequest:
 
     @property
     def root(self) -> str:
-        """The root key, which is also the canonical id of the account."""
+        """The canonical id of root's account."""
         return self.parts.iam.keyring.root
+
+    @property
+    def root_key(self) -> str:
+        """The access key of root, which is the name of MinIO's root user."""
+        return self.parts.iam.keyring.root_key
 
     @property
     def context(self) -> Context:
@@ -149,12 +160,13 @@ class AdminRequest:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A handler, which returns a value for JSON or None, and whether the request and the response are encrypted."""
+    """A handler, which returns bytes, a value for JSON or None, and whether request and response are encrypted."""
 
     handler: Callable[[AdminRequest], Awaitable[object]]
     decrypts: bool = False
     encrypts: bool = False
     status: int = 200
+    headers: tuple[tuple[str, str], ...] = ()
 
 
 type Routes = dict[str, Route]

@@ -11,24 +11,38 @@ from cluster.typed_files import read_secret, read_text
 PREFIX = "MINIO_"
 
 _SECRETS = Path("/run/secrets")
-_ASSIGNMENT = re.compile(r"""(?:export\s+)?(\w+)\s*=\s*(["']?)(.*)\2""")
-_SWITCH = dict.fromkeys(("on", "true", "yes", "1", "enabled"), True)
-_SWITCH |= dict.fromkeys(("off", "false", "no", "0", "disabled"), False)
+_ASSIGNMENT = re.compile(r"""(?:export\s+)?([^#=]+?)\s*=\s*(["']?)(.*)\2""")
+_SWITCH = dict.fromkeys(("on", "true", "t", "yes", "1", "enabled"), True)
+_SWITCH |= dict.fromkeys(("off", "false", "f", "no", "0", "disabled"), False)
+_OF_THE_IMAGE = ("access_key", "secret_key", "kms_master_key", "config.env")
+"""MinIO's image names these files, which seldom exist. Tools that recreate a container copy those variables."""
 
 
 class Variables:
-    """The variables that begin with `MINIO_`, by the rest of their names. An empty variable counts as absent.
+    """The variables that begin with `MINIO_`, by the rest of their names. As in MinIO, white space around a value is
+    dropped, and an empty variable counts as absent.
 
-    The variables in the file MINIO_CONFIG_ENV_FILE win over the environment. All methods raise Refused (BadConfig), and
-    OSError for a file that cannot be read.
+    The variables in the file MINIO_CONFIG_ENV_FILE win over the environment, and both win over the `stored` variables
+    of `mc admin config`. All methods raise Refused (BadConfig), and OSError for a file that cannot be read.
     """
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
-        given = dict(environment)
-        if file := given.pop(f"{PREFIX}CONFIG_ENV_FILE", ""):
-            given |= _assignments(Path(file))
-        self._values = {name.removeprefix(PREFIX): given[name] for name in given if name.startswith(PREFIX)}
-        self._unused = {name for name, value in self._values.items() if value}
+    def __init__(self, environment: Mapping[str, str], stored: Mapping[str, str] | None = None) -> None:
+        given, assigned = dict(environment), {}
+        self.files: list[Path] = []
+        """The files with variables or options, which a restart reads again."""
+        if file := given.pop(f"{PREFIX}CONFIG_ENV_FILE", "").strip():
+            self.files.append(Path(file))
+            has_password = any(map(given.get, (f"{PREFIX}ROOT_PASSWORD", f"{PREFIX}SECRET_KEY")))
+            # MinIO skips a missing file. That must not lead to the default root key.
+            if not (_is_missing(Path(file)) and (has_password or file in _OF_THE_IMAGE)):
+                assigned = _assignments(Path(file))
+        self.others = {name: value for name, value in assigned.items() if not name.startswith(PREFIX)}
+        """The other variables in that file, such as HTTPS_PROXY."""
+        self._given = _own(given | assigned)
+        self._given.pop("CONFIG_ENV_FILE", None)
+        self._values = _own(stored or {}) | self._given
+        self._unused = set(self._values)
+        self._from_files: dict[str, str] = {}
 
     @property
     def unused(self) -> list[str]:
@@ -36,7 +50,9 @@ class Variables:
         return sorted(PREFIX + name for name in self._unused)
 
     def with_secrets(self, secrets: Mapping[str, str]) -> dict[str, str]:
-        """All variables by their whole names. The `secrets` replace the variables and files of the same names."""
+        """All variables by their whole names. The `secrets` replace the variables and files of the same names, and so
+        do the secrets that were read from files."""
+        secrets = {**self._from_files, **secrets}
         kept = {name: value for name, value in self._values.items() if name.removesuffix("_FILE") not in secrets}
         return {PREFIX + name: value for name, value in (kept | dict(secrets)).items() if value}
 
@@ -46,7 +62,7 @@ class Variables:
 
     def text(self, *names: str) -> str:
         """The value of the first of these variables that is set, or the empty string."""
-        for name in names:
+        for name in sorted(names, key=lambda one: one not in self._given):
             if value := self._values.get(name):
                 self._unused.discard(name)
                 return value
@@ -58,20 +74,34 @@ class Variables:
 
     def switch(self, *names: str) -> bool | None:
         """Whether a variable is `on`; None if it is absent."""
-        if (text := self.text(*names)) and text.lower() not in _SWITCH:
+        if (text := self.text(*names)) and parse_switch(text) is None:
             raise Refused("BadConfig", f"{PREFIX}{names[0]} is {text!r}; it must be on or off")
-        return _SWITCH.get(text.lower())
+        return parse_switch(text)
 
     def secret(self, *names: str) -> str:
         """As `text`, but the file in `NAME_FILE` wins over `NAME`. A relative path may name a secret of Docker."""
         for name in names:
-            if file := self.text(f"{name}_FILE"):
-                if not (value := read_secret(_SECRETS / file if (_SECRETS / file).exists() else Path(file))):
-                    raise Refused("BadConfig", f"{PREFIX}{name}_FILE names the empty file {file}")
+            if (file := self.text(f"{name}_FILE")) and (value := self._read(name, file)):
+                self._from_files[name] = value
                 return value
             if value := self.text(name):
                 return value
         return ""
+
+    def _read(self, name: str, file: str) -> str:
+        """MinIO skips a missing or empty file. Here that needs the variable itself, so that no default takes over."""
+        path, has_value = _SECRETS / file if (_SECRETS / file).exists() else Path(file), name in self._values
+        if _is_missing(path) and (has_value or file in _OF_THE_IMAGE):
+            self._unused.add(f"{name}_FILE")
+            return ""
+        if not (value := read_secret(path)) and not has_value:
+            raise Refused("BadConfig", f"{PREFIX}{name}_FILE names the empty file {file}")
+        return value
+
+
+def parse_switch(text: str) -> bool | None:
+    """Whether a text means `on`; None if it means neither `on` nor `off`."""
+    return _SWITCH.get(text.lower())
 
 
 def docker_secret(name: str) -> str:
@@ -81,6 +111,23 @@ def docker_secret(name: str) -> str:
     if not (value := read_secret(file)):
         raise Refused("BadConfig", f"the secret {file} is empty")
     return value
+
+
+def _own(variables: Mapping[str, str]) -> dict[str, str]:
+    found = {name.removeprefix(PREFIX): value.strip() for name, value in variables.items() if name.startswith(PREFIX)}
+    for name, value in found.items():
+        if value != value.encode(errors="replace").decode():
+            raise Refused("BadConfig", f"{PREFIX}{name} is not UTF-8")
+    return {name: value for name, value in found.items() if value}
+
+
+def _is_missing(file: Path) -> bool:
+    """Raises OSError if that cannot be known, as in a folder of another user."""
+    try:
+        file.stat()
+    except FileNotFoundError:
+        return True
+    return False
 
 
 def _assignments(file: Path) -> dict[str, str]:

@@ -289,7 +289,7 @@ class Users:
         reason = invalid_key(key)
         if reason is not None:
             raise Refused("InvalidArgument", reason)
-        if key.access_key == self._root:
+        if key.access_key in (self._root, self._keyring.root_key):
             raise Refused("KeyExists", f"there is an access key {key.access_key!r} already")
         row = AccessKey(
             key.access_key,

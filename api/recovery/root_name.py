@@ -1,4 +1,4 @@
-"""Finds the name of the root user. It is also the id of root's account, so another name would own nothing. Blocking."""
+"""Finds the id of root's account, which is the first name of the root user. Another id would own nothing. Blocking."""
 
 from collections import Counter
 from pathlib import Path
@@ -19,9 +19,9 @@ from metaraft.snapshot.snapshot_file import open_snapshot
 def stored_root_name(credentials: Path | None, secrets: Secrets | None) -> str:
     """Empty if the root key is lost."""
     if credentials is not None:
-        return read_credentials(credentials).access_key
+        return read_credentials(credentials).account_id
     content = secrets.files.get(Identity().credentials) if secrets else None
-    return msgspec.json.decode(content, type=Credentials).access_key if content else ""
+    return msgspec.json.decode(content, type=Credentials).account_id if content else ""
 
 
 def root_name_in(file: Path) -> str:

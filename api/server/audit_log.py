@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 import trio
@@ -24,7 +25,7 @@ from api.outbound.http import Service
 from api.outbound.retry_after import retry_after_s
 from api.workers.states import WorkerState
 from cluster.backoff import Backoff
-from cluster.config import AuditConfig
+from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -275,6 +276,8 @@ def _numbered(file: Path, number: int) -> Path:
 async def _post(webhook: str, lines: bytes) -> None:
     """Raises Refused if the body is at fault, or else Unavailable. No error has the password or the path."""
     headers = {"content-type": "application/x-ndjson"}
+    if (url := urlsplit(webhook)).username == AUDIT_TOKEN_USER:
+        headers["authorization"] = unquote(url.password or "")
     remedy = "repair the webhook, or correct the setting audit.webhook"
     try:
         async with Service(WEBHOOK_S, uses_proxy=True) as service:

@@ -6,6 +6,7 @@ released, and it does not count as a request in progress. When a limit is exceed
 connection that has stalled longest is closed first. `api.admission.places` limits the concurrent requests.
 """
 
+import os
 import ssl
 import time
 from collections import Counter
@@ -23,6 +24,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_share
 from cluster.idle import tick
 from cluster.limits import KIB, Limits
+from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.rpc import streams
@@ -279,7 +281,9 @@ def tls_context(certificate: str, key: str) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_RENEGOTIATION  # a send must never wait for a read
     context.set_alpn_protocols(["http/1.1"])
     try:
-        context.load_cert_chain(certificate, key or None, password="")  # no prompt for an encrypted key
+        context.load_cert_chain(
+            certificate, key or None, password=os.environ.get(KEY_PASSWORD_VARIABLE, "")
+        )  # no prompt
     except (OSError, ssl.SSLError) as error:
         raise Refused("BadKeys", f"tls_cert {certificate} and tls_key {key} cannot be used: {error}") from error
     return context

@@ -20,6 +20,7 @@ from api.server.connection import Connection
 from api.server.connection_limits import Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
+from api.server.kept_ports import are_kept
 from api.server.sockets import Listener, TlsListener, has_arrivals
 from cluster.memory import memory_budget
 from cluster.rpc.streams import take_over
@@ -89,7 +90,7 @@ async def serve(
             task_status.started()
             await stopping.wait()
             with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
-                while any(map(has_arrivals, sockets)):
+                while not are_kept() and any(map(has_arrivals, sockets)):
                     await trio.lowlevel.checkpoint()
             accepting.cancel_scope.cancel()
         await context.terminated.set()

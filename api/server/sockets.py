@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import trio
 
+from api.server.kept_ports import inherited, note_listening
 from cluster.errors import Refused
 from cluster.ports import join_listen, parse_listen, socket_for
 
@@ -22,6 +23,13 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
 
     Raises Refused (CannotListen).
     """
+    bound = inherited(listen) or _new_socket(listen, shared=shared)
+    if not listen.endswith(":0"):  # two ports may have that address
+        note_listening(listen, bound)
+    return bound
+
+
+def _new_socket(listen: str, *, shared: bool) -> socket.socket:
     host, port = parse_listen(listen)
     try:
         bound, address = socket_for(host, port)

@@ -21,5 +21,5 @@ def access_control(
         root_key = read_credentials(config.path(config.identity.credentials))
     except Refused:  # a host without an API; only temporary credentials that root has made need its secret
         root_key = Credentials(root, random_credentials().secret_key)
-    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.access_key)
+    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.account_id)
     return build_access_control(meta, sealer, root_key, regions.of, ldap.open)

@@ -6,6 +6,7 @@ key's secret is being replaced, `credentials.json.accepted` lists the secrets th
 in `credentials.json`.
 """
 
+import hashlib
 import os
 import time
 from collections.abc import Callable
@@ -16,10 +17,11 @@ import msgspec
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
-from cluster.identity import Credentials, file_version, read_credentials, write_credentials
+from cluster.identity import file_version, read_credentials, write_credentials
 from cluster.local.sections import locked_for_change
 from cluster.local.supervisor import wait_until_stored
 from cluster.process import read_pid, start_time
+from cluster.work_folder import RETIRED_FILE
 
 OVERLAP_S = 2 * 3600
 """How long the former secret of the root key is accepted: temporary credentials that were made with it last an hour,
@@ -142,9 +144,27 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
-        write_credentials(file, Credentials(present.access_key, secret))
+        if config.s3.like_minio:
+            retired = sorted({*_retired(config), _hash(present.secret_key)})
+            write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
+        write_credentials(file, msgspec.structs.replace(present, secret_key=secret))
         spread()
         if revoke:
             accepted.unlink()
             spread()
     return now + OVERLAP_S
+
+
+def is_retired(config: Config, secret: str) -> bool:
+    """Whether `replace_root_secret` has ever replaced this secret. Raises OSError."""
+    return bool(retired := _retired(config)) and _hash(secret) in retired
+
+
+def _retired(config: Config) -> list[str]:
+    file = Path(config.base, RETIRED_FILE)
+    return file.read_text("latin-1").split() if file.exists() else []
+
+
+def _hash(secret: str) -> str:
+    """It is slow, because people reuse passwords. A restored cluster has another id, so the salt is not that id."""
+    return hashlib.pbkdf2_hmac("sha256", secret.encode(), RETIRED_FILE.encode(), 50_000).hex()

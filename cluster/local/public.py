@@ -46,6 +46,9 @@ else:  # most processes need only the names of the files
 
 CERTIFICATE, KEY = "public.pem", "public.key"
 AUTHORITY, AUTHORITY_KEY = "public-ca.pem", "public-ca.key"
+KEY_PASSWORD_VARIABLE = "TRILITH_TLS_KEY_PASSWORD"  # noqa: S105 - a name
+"""`trilith server` passes the password of an encrypted private key in this variable."""
+
 PUBLIC_FILES = (AUTHORITY_KEY, AUTHORITY, KEY, CERTIFICATE)
 
 AUTHORITY_PATH = "/.well-known/trilith/ca.pem"

@@ -19,6 +19,7 @@ from cluster.local.address import lost_address
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.public import PUBLIC_FILES
 from cluster.sealing import Sealer
+from cluster.work_folder import MINIO_CONFIG_FILE, RETIRED_FILE
 
 _PURPOSE = "setup of a host"
 """The associated data of the seal. No access key has a space."""
@@ -115,6 +116,7 @@ def _present(config: Config) -> Config:
 def _files(config: Config) -> dict[str, Path]:
     usual = Identity()
     names = {name: name for name in (config.metrics.token_file, *named_files(config)) if is_inside(name)}
+    names |= {name: name for name in (MINIO_CONFIG_FILE, RETIRED_FILE)}
     names[usual.credentials] = config.identity.credentials
     names |= {f"{usual.tls}/{name}": f"{config.identity.tls}/{name}" for name in PUBLIC_FILES}
     return {name: Path(config.base, path) for name, path in names.items()}

@@ -136,7 +136,8 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     ("trilith", "bucket"): "CreateSnapshots ImportVersions ManageSnapshots ReadSnapshots",
     ("trilith", "cluster"): """
         ManageDisks RunChecks
-        ManageNamedKeys ManageQuotas ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets ReadUsers
+        ManageNamedKeys ManageQuotas ManageSettings ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets
+        ReadUsers Restart
         TraceRequests
     """,
 }

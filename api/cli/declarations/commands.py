@@ -163,5 +163,5 @@ def _export_with_secrets(directory: str | None) -> Exported:
 
     config = config_of(directory)
     sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
-    root = read_credentials(config.path(config.identity.credentials)).access_key
+    root = read_credentials(config.path(config.identity.credentials)).account_id
     return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root), with_secrets=True))

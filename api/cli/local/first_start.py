@@ -15,7 +15,7 @@ from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
 from cluster.config import Config
 from cluster.errors import Refused
-from cluster.identity import Credentials
+from cluster.identity import ACCESS_KEY, Credentials
 from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, PublicAccess, has_authority, key_pin, names_of
 from cluster.local.takeover import cluster_folder
 from cluster.ports import join_listen, listens_on_all_addresses, parse_listen
@@ -23,8 +23,7 @@ from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
 
-_ACCESS_KEY = re.compile(r"[A-Za-z0-9._@+-]{3,128}")
-_SECRET_KEY = re.compile(r"[!-~]{8,128}")
+_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # those four divide the parts of an Authorization header
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
@@ -104,13 +103,17 @@ def root_key(file: Path | None) -> Credentials | None:
 
 def checked_root_key(found: Credentials, source: str) -> Credentials:
     """Return the key if root may have it. Raises Refused (NoKeys), which quotes no part of it."""
-    if not _ACCESS_KEY.fullmatch(found.access_key) or not _SECRET_KEY.fullmatch(found.secret_key):
+    secret = found.secret_key
+    is_usable = secret.isprintable() and secret == secret.strip() and 8 <= len(secret.encode()) <= 1024
+    if not _ACCESS_KEY.fullmatch(found.access_key) or not is_usable:
         raise Refused(
             "NoKeys",
             f"the root key in {source} is not allowed: the access key has 3 to 128 "
-            "letters, digits and ._@+-, and the secret key has 8 to 128 ASCII characters without spaces",
+            "ASCII characters without spaces and /:,= and the secret key has 8 to 1024 bytes on one line",
         )
-    return found
+    if ACCESS_KEY.fullmatch(found.account_id):
+        return found
+    return Credentials(found.access_key, secret, "root")  # the id of an account stands in ACLs and in headers
 
 
 def public_endpoint(config: Config, host: str) -> str:

@@ -6,8 +6,8 @@ Each folder has one disk, the configuration and the keys. At the creation, the f
 import os
 import signal
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,44 +15,51 @@ from typing import Any
 import click
 
 from api.cli.declarations.at_start import apply_at_start, apply_option
+from api.cli.local.first_start import checked_root_key
 from api.cli.local.folders.folder_set import FolderSet
+from api.cli.local.foreground import Step
 from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
-from api.cli.minio_server.buckets import default_buckets, make_bucket
+from api.cli.minio_server.arguments import ServerCommand, ServerFile, read_server_file
+from api.cli.minio_server.buckets import default_buckets
 from api.cli.minio_server.folders import (
     check_usable,
     cluster_folders,
     expand,
     foreign_folders,
+    has_data,
     needs_takeover,
     serve_as_owner,
 )
-from api.cli.minio_server.steps import store_targets
+from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets
 from api.cli.options import apis_option, copies_option, shape_of
 from api.cli.output import say
-from api.client.endpoint import directory_of, local
-from api.client.http import Client
-from api.minio_config.settings import given_settings
+from api.client.endpoint import directory_of
+from api.minio_config.guards import given_parity, refuse_less_parity, refuse_unobeyed
+from api.minio_config.settings import PROTECTING, given_settings
+from api.minio_config.stored import hand_over, read_stored
 from api.minio_config.targets import given_targets
-from api.minio_config.variables import Variables
+from api.minio_config.variables import Variables, docker_secret
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
+from cluster.installed import execute_again
 from cluster.linux import require_linux
 from cluster.local.api_processes import note_automatic
 from cluster.local.create import DRAFT_NAME, create
-from cluster.local.endpoints import Endpoints
 from cluster.local.hosts import is_open_to_hosts
-from cluster.local.settings import change_settings
+from cluster.local.public import KEY_PASSWORD_VARIABLE
+from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import refuse_minio_data
 from cluster.ports import is_loopback, parse_listen
 
+_BLANK = Config(format=1, cluster_id="")
 _BITNAMI = Path("/bitnami/minio")
 """Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
 
 
-@click.command()
+@click.command(cls=ServerCommand)
 @click.argument(
     "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
 )  # a drive may hang
@@ -68,6 +75,9 @@ _BITNAMI = Path("/bitnami/minio")
     type=click.Path(file_okay=False, path_type=Path),
     help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
 )
+@click.option("--config", "file", metavar="FILE", help="MinIO's YAML file with the folders and these options.")
+@click.option("--config-dir", "-C", hidden=True)
+@click.option("--interface", hidden=True)
 @apply_option
 @copies_option
 @apis_option
@@ -78,6 +88,9 @@ def server(
     address: str | None,
     console_address: str | None,
     certs_dir: Path | None,
+    file: str | None,
+    config_dir: str | None,
+    interface: str | None,
     apply_file: str | None,
     **shape: Any,
 ) -> None:
@@ -95,23 +108,33 @@ def server(
     """
     require_linux()
     _exit_at_sigterm()
-    variables = Variables(os.environ)
-    given = expand(words or variables.text("VOLUMES", "DATA_DIR").split() or [_default_folder()])
-    listeners = _listeners(variables, address, console_address)
-    key, values = settings.given_root_key(variables), given_settings(variables)
-    buckets, certificate = default_buckets(variables), settings.find_certificate(certs_dir)
-    targets = given_targets(variables)
+    environment = dict(os.environ)
+    variables = Variables(environment | ({"MINIO_INTERFACE": interface} if interface else {}))
+    os.environ.update(variables.others)
+    yaml = _server_file(file, variables)
+    given = expand(yaml.folders or _folder_words(words, variables))
+    listeners = _listeners(variables, yaml.address or address, yaml.console_address or console_address)
+    key, values = settings.given_root_key(variables) or _root_key_in(yaml), given_settings(variables)
+    certs_dir = (
+        Path(yaml.certs_dir) if yaml.certs_dir else certs_dir or (Path(config_dir, "certs") if config_dir else None)
+    )
+    buckets, certificate = default_buckets(variables), _certificate(certs_dir, variables)
+    steps, parity = _steps(variables, apply_file), given_parity(variables)
     paths = cluster_folders(given)
     for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None
-    if variables.unused:
-        say(f"these variables are not used: {', '.join(variables.unused)}")
+    refuse_unobeyed(variables)
     serve_as_owner(paths)
-    create_on = partial(_create, shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY})
+    first = shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY}
+    create_on = partial(_create, first, **_coding(parity, len(paths), shape["copies"]))
     if for_takeover is not None:
         _take_over(given, paths, for_takeover, shape | listeners, certificate, create_on)
-    with FolderSet(paths, is_server=True, check=check_usable) as folders:
+    with _restarting_on_request(environment), FolderSet(paths, is_server=True, check=check_usable) as folders:
         folders.open(partial(create_on, folders))
-        config = _follow_variables(load(folders.base / FILE_NAME), key, values)
+        config = load(folders.base / FILE_NAME)
+        refuse_less_parity(min(parity, len(paths) // 2), config.copies, config.coded)
+        config = _follow_variables(config, variables, values)
+        for line in settings.follow_root_key(config, key) if key else ():
+            say(line)
         config = settings.store_certificate(config, certificate)
         working = [one.path for one in folders.own if not one.problem]
         if len(working) == len(paths) >= 3 and not is_open_to_hosts(config):
@@ -119,9 +142,77 @@ def server(
         folders.refresh(trusts_base=True)
         empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
-        applying = [partial(apply_at_start, apply_file)] if apply_file else []
-        steps = [partial(_make_buckets, buckets, empty), partial(store_targets, targets), *applying]
+        steps.insert(0, partial(make_buckets, buckets, empty))
+        hand_over(variables)
         run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
+
+
+def _server_file(option: str | None, variables: Variables) -> ServerFile:
+    if not (file := option or variables.text("CONFIG")):
+        return ServerFile()
+    variables.files.append(Path(file))
+    return read_server_file(Path(file))
+
+
+def _root_key_in(file: ServerFile) -> Credentials | None:
+    key = Credentials(file.user, file.password)
+    return checked_root_key(key, "the file of --config") if file.user or file.password else None
+
+
+def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
+    """In MinIO the variable wins over the arguments. A cluster that is on the arguments' folders stays in use."""
+    names = ("ARGS", "VOLUMES", "ENDPOINTS")
+    if words and (not any(map(variables.endings, names)) or has_data(words)):
+        return words
+    return variables.text(*names).split() or words or variables.text("DATA_DIR").split() or [_default_folder()]
+
+
+def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] | None:
+    """Bitnami's image has MINIO_SCHEME and MINIO_CERTS_DIR. Raises Refused (BadKeys)."""
+    needs_tls = variables.text("SCHEME").lower() == "https"
+    found = settings.find_certificate(folder)
+    if needs_tls and not (found := found or settings.find_certificate(Path(variables.text("CERTS_DIR") or "/certs"))):
+        raise Refused("BadKeys", "MINIO_SCHEME is https, but public.crt and private.key are missing; see --certs-dir")
+    if found and (password := variables.text("CERT_PASSWD")):
+        os.environ[KEY_PASSWORD_VARIABLE] = password
+    return found
+
+
+def _steps(variables: Variables, apply_file: str | None) -> list[Step]:
+    """Raises as `Variables`."""
+    steps: list[Step] = [partial(store_targets, given_targets(variables))]
+    if master_key := variables.secret("KMS_SECRET_KEY") or docker_secret("kms_master_key"):
+        name, is_named, _ = master_key.partition(":")
+        if not is_named:
+            raise Refused("BadConfig", "MINIO_KMS_SECRET_KEY must be a name, a colon and 32 bytes in Base64")
+        steps.append(partial(add_named_key, name))
+    if variables.switch("KMS_AUTO_ENCRYPTION"):
+        steps.append(encrypt_buckets)
+    return [*steps, partial(apply_at_start, apply_file)] if apply_file else steps
+
+
+def _coding(parity: int, folders: int, copies: int | None) -> dict[str, str]:
+    """The coding of a new cluster whose objects must survive more lost drives than three copies do. MinIO's sets have
+    at most 16 drives, and at most half of them have parity."""
+    width = min(folders, 16)
+    return {"coded": f"{width - parity}+{parity}"} if 2 < parity <= width // 2 and not copies else {}
+
+
+@contextmanager
+def _restarting_on_request(environment: dict[str, str]) -> Iterator[None]:
+    """SIGUSR2 stops the host, and executes this command anew (`api.minio_admin.service`)."""
+    requests = []
+
+    def note(number: int, _frame: object) -> None:
+        requests.append(number)
+        signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGUSR2, note)
+    yield
+    if requests:
+        os.environ.clear()
+        os.environ.update(environment)
+        execute_again()
 
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
@@ -210,24 +301,34 @@ def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
         return config
 
 
-def _follow_variables(config: Config, key: Credentials | None, values: dict[str, Any]) -> Config:
-    """Store the root key and the settings, unless other hosts share them."""
-    is_new_key = key not in (None, read_credentials(config.path(config.identity.credentials)))
-    if is_open_to_hosts(config):
-        if is_new_key:
-            say("the given root key is not used, because all hosts share one; `trilith key rotate-root` changes it")
-        if keys := [name for name in values if change_settings(config, {name: values[name]}, write=False) != config]:
-            say(f"all hosts share their settings, so only `trilith settings set` changes {', '.join(keys)}")
-        return config
-    if key is not None and is_new_key:
-        settings.replace_root_key(config, key)
-        say("the root key has changed; the former one is refused")
-    return settings.store_settings(config, values)
+def _follow_variables(config: Config, variables: Variables, values: dict[str, Any]) -> Config:
+    """Store the `values` of the variables, unless other hosts share the settings. Raises Refused (BadConfig).
+
+    A variable may complete or override the keys of `mc admin config`. Their other settings stay as they are.
+    """
+    unused, stored = variables.unused, {}
+    if keys := read_stored(config):
+        with suppress_refused("BadConfig"):
+            stored = given_settings(Variables(keys))
+        both = dict.fromkeys(stored) | given_settings(together := Variables(variables.with_secrets({}), keys))
+        values = values | {name: value for name, value in both.items() if name in values or value != stored.get(name)}
+        unused = [name for name in unused if name in together.unused]
+    if unused:
+        say(f"these variables are not used: {', '.join(unused)}")
+    if not is_open_to_hosts(config):
+        return settings.store_settings(config, values, stored)
+    wanted = change_settings(config, values, write=False)
+    if differing := [name for name in values if setting_value(wanted, name) != setting_value(config, name)]:
+        text = f"all hosts share their settings, so only `trilith settings set` changes {', '.join(differing)}"
+        if any(name in PROTECTING and setting_value(config, name) == setting_value(_BLANK, name) for name in differing):
+            raise Refused("BadConfig", f"a variable cannot be obeyed: {text}")
+        say(text)
+    return config
 
 
 def _warn(config: Config, ignored: Sequence[Path]) -> None:
-    if read_credentials(config.path(config.identity.credentials)) == settings.WELL_KNOWN_KEY:
-        say("warning: everybody knows the default root key; set MINIO_ROOT_USER=minioadmin and MINIO_ROOT_PASSWORD")
+    if read_credentials(config.path(config.identity.credentials)).secret_key == settings.WELL_KNOWN_KEY.secret_key:
+        say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
     if config.copies == 1 and not config.coded:
         say("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:
@@ -235,14 +336,3 @@ def _warn(config: Config, ignored: Sequence[Path]) -> None:
             f"these folders are not served: {', '.join(map(str, ignored))}. Only an empty folder with a valid name "
             "becomes a bucket; `trilith sync FOLDER s3://BUCKET` uploads files"
         )
-
-
-def _make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
-    """Each of the empty `folders` is then removed, so that a deleted bucket does not return at the next start."""
-    with Client(local(config, endpoints.object)) as client:
-        for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
-            if make_bucket(client, name, mode):
-                say(f"made the bucket {name}")
-    for folder in {*folders} - {config.path(config.audit.directory)}:
-        with suppress(OSError):  # a mount point
-            folder.rmdir()

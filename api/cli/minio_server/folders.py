@@ -3,7 +3,7 @@
 import os
 import re
 import stat
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
@@ -19,7 +19,7 @@ from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import account_of
 from cluster.local.create import require_shared_maps
-from cluster.local.hosts import is_open_to_hosts, refuse_copy
+from cluster.local.hosts import is_open_to_hosts, is_this_host, refuse_copy
 from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME
@@ -28,13 +28,14 @@ from cluster.local.waiting import refuse_waiting_host
 from cluster.work_folder import INNER_NAME
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
+_URL = re.compile(r"https?://(([^/]+?)(?::[0-9]+)?)(/.+)")
 _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
 
 
 def expand(words: Iterable[str]) -> list[Path]:
     """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
-    names = islice(chain.from_iterable(map(_expand, words)), HOST_DISKS_MAX + 1)
-    folders = [outer_folder(_resolved(name)) for name in names]
+    names = islice(chain.from_iterable(map(expand_ranges, words)), HOST_DISKS_MAX + 1)
+    folders = [outer_folder(_resolved(name)) for name in _paths([*names])]
     if len(folders) > HOST_DISKS_MAX:
         raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
     for folder in folders:
@@ -50,11 +51,22 @@ def _resolved(name: str) -> Path:
     return found[-1]
 
 
-def _expand(word: str) -> Iterator[str]:
-    if "://" in word:
+def _paths(names: list[str]) -> list[str]:
+    """MinIO also takes the folders of its own host as URLs."""
+    if not any("://" in name for name in names):
+        return names
+    urls = [*filter(None, map(_URL.fullmatch, names))]
+    if len(urls) < len(names) or len({url[1] for url in urls}) > 1 or not is_this_host(urls[0][2].strip("[]")):
         command = "trilith autojoin FOLDER --hosts A,B,C --secret-file FILE"
-        raise Refused("BadFolder", f"`trilith server` takes folders of this host, no URLs; hosts join by `{command}`")
-    return expand_ranges(word)
+        raise Refused("BadFolder", f"`trilith server` takes only folders of this host; hosts join by `{command}`")
+    return [url[3] for url in urls]
+
+
+def has_data(words: Iterable[str]) -> bool:
+    """Whether one of the folders has a cluster of Trilith."""
+    with suppress_refused("BadFolder"):
+        return any(_look_at_all(expand(words), lambda one: has_cluster(cluster_folder(one))).values())
+    return False
 
 
 def cluster_folders(given: Sequence[Path]) -> list[Path]:

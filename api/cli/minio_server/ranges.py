@@ -5,15 +5,16 @@ from collections.abc import Iterator
 
 from cluster.errors import Refused
 
-_RANGE = re.compile(r"\{([0-9]{1,9})\.\.\.([0-9]{1,9})\}")
+_RANGE = re.compile(r"\{([0-9a-f]{1,9})\.\.\.([0-9a-f]{1,9})\}")
 
 
 def expand_ranges(word: str) -> Iterator[str]:
     """The folders that a word names. Raises Refused (BadFolder)."""
-    if (found := _RANGE.search(word)) and int(found[1]) <= int(found[2]):
+    if (found := _RANGE.search(word)) and int(found[1], 16) <= int(found[2], 16):
+        base, form = (10, "d") if (found[1] + found[2]).isdigit() else (16, "x")  # as in /mnt/sd{b...e}
         digits = len(found[2]) if found[1].startswith("0") and found[1] != "0" else 0
-        for number in range(int(found[1]), int(found[2]) + 1):
-            yield from expand_ranges(word[: found.start()] + str(number).zfill(digits) + word[found.end() :])
+        for number in range(int(found[1], base), int(found[2], base) + 1):
+            yield from expand_ranges(word[: found.start()] + f"{number:0{digits}{form}}" + word[found.end() :])
     elif not word or "{" in word or "}" in word:
         raise Refused("BadFolder", f"{word!r} is neither a folder nor a rising range with three dots: /data{{1...4}}")
     else:

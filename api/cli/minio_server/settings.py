@@ -1,6 +1,7 @@
 """The root key, the settings and the certificate that `trilith server` gives its cluster at each start."""
 
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,8 @@ from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.limits import MIB, Limits
-from cluster.local.key_files import accepted_file
+from cluster.local.hosts import is_open_to_hosts
+from cluster.local.key_files import accepted_file, is_retired
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
@@ -36,18 +38,24 @@ def given_root_key(variables: Variables) -> Credentials | None:
     return checked_root_key(key, source) if key.access_key or key.secret_key else None
 
 
-def replace_root_key(config: Config, key: Credentials) -> None:
-    """Make this the only root key of a stopped cluster on one machine. Raises Refused (BadConfig) for another name,
-    which would be another account: its users could not reach the buckets, and the former users would be hidden."""
-    file = config.path(config.identity.credentials)
-    if key.access_key != (name := read_credentials(file).access_key):
-        raise Refused(
-            "BadConfig",
-            f"the buckets and users of this cluster belong to the root user {name}, so only its password can change: "
-            f"set MINIO_ROOT_USER={name}. `mc admin accesskey create` adds a key with another name",
+def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
+    """Make this the only root key of a stopped cluster on one machine, and yield what to say. A renamed root keeps its
+    account. A password that was rotated away does not return."""
+    present = read_credentials(file := config.path(config.identity.credentials))
+    secret = key.secret_key
+    if secret != present.secret_key and not is_open_to_hosts(config) and is_retired(config, secret):
+        secret = present.secret_key
+        yield (
+            "warning: the given root password is not used, because `trilith key rotate-root` has replaced it. Set "
+            f"MINIO_ROOT_PASSWORD to the secret in {config.shown(config.identity.credentials)}, or to a new password"
         )
-    accepted_file(config).unlink(missing_ok=True)
-    write_credentials(file, key)
+    wanted = Credentials(key.access_key, secret, "" if key.access_key == present.account_id else present.account_id)
+    if wanted != present and is_open_to_hosts(config):
+        yield "the given root key is not used, because all hosts share one; `trilith key rotate-root` changes it"
+    elif wanted != present:
+        accepted_file(config).unlink(missing_ok=True)
+        write_credentials(file, wanted)
+        yield "the root key has changed; the former one is refused"
 
 
 def first_limits(folders: int) -> Limits:
@@ -55,11 +63,12 @@ def first_limits(folders: int) -> Limits:
     return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
 
 
-def store_settings(config: Config, values: dict[str, Any]) -> Config:
-    """Store the values. A setting whose variable is gone returns to its default. Raises as `change_settings`."""
+def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:
+    """Store the values. A setting whose variable is gone returns to its `stored` value of `mc admin config`, or to its
+    default. Raises as `change_settings`."""
     applied = Path(config.base, _APPLIED_FILE)
     former = applied.read_text().split() if applied.exists() else []
-    config = change_settings(config, dict.fromkeys(former) | values, write=True)
+    config = change_settings(config, {key: stored.get(key) for key in former} | values, write=True)
     if former != [*values]:
         write_file(applied, "".join(f"{key}\n" for key in values).encode())
     return config

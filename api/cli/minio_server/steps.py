@@ -1,12 +1,17 @@
 """What `trilith server` creates as soon as its cluster takes writes (`api.cli.local.foreground.Step`)."""
 
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from urllib.parse import quote
 
+from api.cli.minio_server.buckets import make_bucket
+from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client
 from api.minio_config.targets import Target
 from cluster.config import Config
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.local.endpoints import Endpoints
 
 
@@ -21,3 +26,40 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
                 client.send_json("POST", "/targets", target | {"name": name}).body()
             except Refused as error:
                 raise Refused(error.code, f"the MINIO_NOTIFY_ variables of {name}: {error.message}") from error
+
+
+def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
+    """Each of the empty `folders` is then removed, so that a deleted bucket does not return at the next start."""
+    with Client(local(config, endpoints.object)) as client:
+        for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
+            if make_bucket(client, name, mode):
+                say(f"made the bucket {name}")
+    for folder in {*folders} - {config.path(config.audit.directory)}:
+        with suppress(OSError):  # a mount point
+            folder.rmdir()
+
+
+def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
+    """Create a key with the name in MINIO_KMS_SECRET_KEY, which every user may use, as in MinIO."""
+    try:
+        with Client(local(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):
+            client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
+    except TrilithError as error:  # a full cluster must start too
+        say(f"warning: the key of MINIO_KMS_SECRET_KEY was not created: {error.message}")
+    if config.path(config.identity.cluster_key).is_relative_to(config.base):
+        say(
+            f"warning: MINIO_KMS_SECRET_KEY only names a key. Whoever has a drive can decrypt it with "
+            f"{config.shown(config.identity.cluster_key)}; move that file away, and name it as identity.cluster_key"
+        )
+
+
+def encrypt_buckets(config: Config, endpoints: Endpoints) -> None:
+    """MINIO_KMS_AUTO_ENCRYPTION applies also to the buckets that exist. Raises TrilithError."""
+    from api.cli.objects.bucket_encryption import set_encryption  # other servers would keep these in memory
+    from api.client.listings import buckets
+
+    with Client(local(config, endpoints.object)) as client:
+        for name in [bucket.name for bucket in buckets(client) if not bucket.encrypted]:
+            with suppress_refused("NoSuchBucket"):
+                set_encryption(client, name, encrypt=True, key=None)
+                say(f"the bucket {name} encrypts its new objects")

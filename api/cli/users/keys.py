@@ -19,7 +19,7 @@ import msgspec
 
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator
-from api.cli.output import print_json, say
+from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
@@ -198,8 +198,6 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     click.echo(f"the root key has a new secret key, in {config.shown(config.identity.credentials)}")
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")
-    if config.s3.like_minio and not sharing.is_shared:
-        say("warning: set MINIO_ROOT_PASSWORD to the new secret, or the next `trilith server` brings the old one back")
     sharing.report()
 
 

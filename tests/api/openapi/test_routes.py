@@ -20,7 +20,8 @@ async def test_every_route_is_described(monkeypatch) -> None:
         handlers += [row[1] for methods in cluster.apps.router.native.table.values() for row in methods.values()]
         missing = {f"{each.__module__}: {each.__name__}" for each in handlers if operation_of(each) is None}
         assert not missing, REMEDY
-        assert {operation_of(each).action for each in handlers} == {"", ANY_KEY, *CLUSTER_ACTIONS}
+        of_minio = {"trilith:ManageSettings", "trilith:Restart"}
+        assert {operation_of(each).action for each in handlers} | of_minio == {"", ANY_KEY, *CLUSTER_ACTIONS}
         for app in (cluster.apps.object, cluster.apps.operator):
             paths = (await cluster.call("GET", "/openapi.json", app=app)).json["paths"]
             names = Counter(each["operationId"] for methods in paths.values() for each in methods.values())

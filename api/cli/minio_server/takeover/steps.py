@@ -44,7 +44,9 @@ from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
+from api.minio_config.guards import unobeyed
 from api.minio_config.settings import given_settings
+from api.minio_config.stored import write_stored
 from api.minio_config.targets import given_targets
 from api.minio_config.variables import Variables
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
@@ -119,6 +121,10 @@ class Takeover:
             found.losses.add("the settings of `mc admin config`", error.message)
         variables = Variables(stored | self.variables)
         self._settings, self._targets = given_settings(variables), given_targets(variables)
+        self._stored = stored
+        for name, reason in unobeyed(variables).items():
+            found.losses.add(f"the setting {name} of `mc admin config`", reason)
+            stored.pop(name, None)
         if unused := [name for name in variables.unused if name in stored]:
             found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
         return found
@@ -145,7 +151,7 @@ class Takeover:
     def _fill(self, folders: FolderSet, state: TakeoverConfig) -> None:
         self._require_same(self._survey.fingerprint, state)
         values = {key: value for key, value in self._settings.items() if key != _AUTO_ENCRYPTION}
-        change_settings(load(folders.base / FILE_NAME), values, write=True)
+        write_stored(change_settings(load(folders.base / FILE_NAME), values, write=True), self._stored)
         folders.refresh(trusts_base=True)
         outcome = self._run_privately(folders)
         say("checking that MinIO's data has not changed meanwhile")

@@ -9,6 +9,7 @@ from api.cli.local import first_start, up
 from api.cli.main import main
 from api.cli.minio_server import command
 from api.cli.minio_server.folders import expand, foreign_folders
+from api.minio_config.stored import write_stored
 from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
@@ -23,6 +24,7 @@ def started(monkeypatch, tmp_path):
     """The options with which the host would have run."""
     options = {}
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(command, "hand_over", lambda _variables: None)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
@@ -48,7 +50,12 @@ def root():
 
 @pytest.mark.parametrize(
     ("word", "names"),
-    [("d{9...11}", "d9 d10 d11"), ("d{09...10}", "d09 d10"), ("a{0...1}b{1...2}", "a0b1 a0b2 a1b1 a1b2")],
+    [
+        ("d{9...11}", "d9 d10 d11"),
+        ("sd{b...d}", "sdb sdc sdd"),
+        ("d{09...10}", "d09 d10"),
+        ("a{0...1}b{1...2}", "a0b1 a0b2 a1b1 a1b2"),
+    ],
 )
 def test_ranges_are_expanded(word, names):
     assert [folder.name for folder in expand([word])] == names.split()
@@ -77,6 +84,13 @@ def test_each_folder_is_a_disk(folders, shape):
         ("d", {"DEFAULT_BUCKETS": "Photos"}, "lower-case"),
         ("d", {"DEFAULT_BUCKETS": "photos:open"}, "download"),
         ("d", {"BROWSER": "perhaps"}, "on or off"),
+        ("d --interface eth0", {}, "--address"),
+        ("d", {"API_ROOT_ACCESS": "off"}, "cannot be obeyed"),
+        ("d", {"KMS_KES_ENDPOINT": "https://kes.test"}, "cannot be obeyed"),
+        ("d", {"POLICY_PLUGIN_URL": "https://opa.test"}, "cannot be obeyed"),
+        ("d", {"AUDIT_KAFKA_ENABLE_a": "on"}, "cannot be obeyed"),
+        ("d", {"DISTRIBUTED_MODE_ENABLED": "yes"}, "autojoin"),
+        ("d", {"SCHEME": "https", "CERTS_DIR": "certs"}, "public.crt"),
     ],
 )
 def test_bad_input_is_refused_before_anything_is_made(words, variables, reason):
@@ -118,10 +132,75 @@ def test_the_root_key_follows_the_variables_and_never_returns_to_the_default():
     assert root() == Credentials("minioadmin", "from-a-file")
 
 
-def test_the_root_user_keeps_its_name_which_identifies_the_account():
-    run(ROOT_USER="shop", ROOT_PASSWORD="long-secret")
-    assert "MINIO_ROOT_USER=shop" in run(code=1, ROOT_USER="other", ROOT_PASSWORD="other-secret")
-    assert root() == Credentials("shop", "long-secret")
+def test_a_renamed_root_keeps_its_account():
+    for user, account in (("shop", ""), ("other", "shop"), ("third!", "shop"), ("shop", "")):
+        run(ROOT_USER=user, ROOT_PASSWORD="long-secret")
+        assert root() == Credentials(user, "long-secret", account)
+    assert "account" not in Path("d/credentials.json").read_text(), "earlier releases refuse that field"
+
+
+def test_no_variable_undoes_a_rotation():
+    run(ROOT_USER="shop", ROOT_PASSWORD="leaked-secret")
+    run("key rotate-root --dir d")
+    rotated = root().secret_key
+    for user in ("shop", "renamed"):
+        assert "rotate-root` has replaced it" in run(ROOT_USER=user, ROOT_PASSWORD="leaked-secret")
+        assert (root().access_key, root().secret_key) == (user, rotated)
+    run(ROOT_USER="shop", ROOT_PASSWORD="a-new-secret")
+    assert root() == Credentials("shop", "a-new-secret")
+
+
+def test_values_are_read_as_minio_reads_them():
+    image = {"ROOT_USER_FILE": "access_key", "KMS_SECRET_KEY_FILE": "kms_master_key", "CONFIG_ENV_FILE": "config.env"}
+    run(
+        **image, DOMAIN="localhost:9000,https://S3.Example.com/", SITE_REGION="Home_Lab", SERVER_URL="http://my_s3:9000"
+    )
+    assert (config().s3.domains[:2], config().s3.region) == (("localhost", "s3.example.com"), "Home_Lab")
+    for password in ("four words in a row", "long-enough\n", "пароль", "x" * 200):
+        run(ROOT_USER="shop\n", ROOT_PASSWORD=password, ROOT_PASSWORD_FILE="missing", CONFIG_ENV_FILE="missing")
+        assert (root().access_key, root().secret_key) == ("shop", password.strip())
+    assert "missing" in run(code=CommandExit.NOT_FOUND, CONFIG_ENV_FILE="missing")
+
+
+def test_options_are_read_as_minio_reads_them(started):
+    Path("v1").write_text("version: v1\naddress: ':81'\nrootUser: shop\nrootPassword: 01234567\npools: [[d]]")
+    Path("v2").write_text("version: v2\naddress: ':81'\npools:\n- args: [d]\n  set-drive-count: 1")
+    for line in (
+        "server -address=:81 d --json=true",
+        "minio --quiet -C home --certs-dir certs server d -address :81",
+        "server --idle-timeout 30s --sftp=address=:22 --address :81 d",
+        f"server http://127.0.0.1:81{Path.cwd()}/d --address :81",
+        "server --config v1",
+        "server --config v2",
+    ):
+        assert ("not used: --idle-timeout, --sftp" in run(line)) == ("sftp" in line)
+        assert (started.pop("port"), [*Path().glob("*/")]) == (81, [Path("d")]), line
+    assert root().secret_key == "01234567"
+
+
+def test_the_variable_chooses_the_folders_unless_the_arguments_have_a_cluster():
+    run("server e", VOLUMES="d")
+    assert "not used: MINIO_VOLUMES" in run("server d", VOLUMES="e")
+    assert not Path("e").exists()
+
+
+def test_protecting_variables_are_obeyed():
+    hook = {"ENABLE_a": "on", "ENDPOINT_a": "https://log.test/in", "AUTH_TOKEN_a": "Splunk 1"}
+    given = {f"AUDIT_WEBHOOK_{name}": value for name, value in hook.items()} | {"WORM": "off"}
+    run("server d{1...8}", **given, BROWSER_SESSION_DURATION="1h30m", STORAGE_CLASS_STANDARD="EC:3")
+    made = config("d1")
+    assert (made.coded, made.timings.console_session_s, made.audit.reads) == ("5+3", 5400, True)
+    assert made.audit.webhook == "https://$authorization:Splunk%201@log.test/in"
+    assert "EC:4 cannot be obeyed" in run("server d{1...8}", code=1, STORAGE_CLASS_STANDARD="EC:4")
+
+
+def test_a_variable_wins_over_a_stored_key_for_as_long_as_it_is_set():
+    run()
+    write_stored(config(), {"MINIO_SITE_REGION": "stored"})
+    change_settings(config(), {"s3.region": "by-hand"}, write=True)
+    for variables, region in (({}, "by-hand"), ({"REGION": "given"}, "given"), ({}, "stored")):
+        run(**variables)
+        assert config().s3.region == region
 
 
 def test_an_incomplete_root_key_does_not_fall_back_to_the_default():
@@ -131,9 +210,9 @@ def test_an_incomplete_root_key_does_not_fall_back_to_the_default():
 
 
 def test_unused_variables_are_named_without_their_values():
-    given = {"REGION": "eu", "KMS_SECRET_KEY": "hush", "NOTIFY_REDIS_ENABLE": "on", "EMPTY": ""}
-    assert "not used: MINIO_KMS_SECRET_KEY, MINIO_NOTIFY_REDIS_ENABLE\n" in run(**given)
-    assert "not used: MINIO_KMS_SECRET_KEY, MINIO_NOTIFY_REDIS_ENABLE, MINIO_REGION;" in run("up d", **given)
+    given = {"REGION": "eu", "LICENSE": "hush", "NOTIFY_REDIS_ENABLE": "on", "EMPTY": ""}
+    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_REDIS_ENABLE\n" in run(**given)
+    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_REDIS_ENABLE, MINIO_REGION;" in run("up d", **given)
 
 
 def test_settings_and_the_certificate_come_and_go_with_their_sources():
