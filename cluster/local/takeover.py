@@ -21,6 +21,9 @@ MINIO_NAME = ".minio.sys"
 REPORT_FILE = "takeover.txt"
 """In the cluster's folders. It names what was not carried over."""
 
+RECORD_NAME = ".takeover"
+"""The folder of the import's record. It exists only until the takeover is finished."""
+
 COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
 """Set in the processes that fill an unfinished cluster. Their ports are known to no client."""
 
@@ -82,6 +85,13 @@ def refuse_unfinished_takeover(config: Config) -> None:
         with suppress(OSError):
             state = (config.path(config.run) / STARTING_FILE).read_text() or state
     raise Unavailable("TakingOver", f"the takeover of MinIO's data is not finished: {state}")
+
+
+def refuse_unfinished_remains(folder: Path) -> None:
+    """For a cluster that has lost its configuration. Raises Refused (TakingOver)."""
+    if os.path.exists(folder / RECORD_NAME):
+        advice = f"Move {INNER_NAME} out of each of MinIO's folders, and `trilith server` copies all data again"
+        raise Refused("TakingOver", f"{folder} has only a part of MinIO's data. {advice}")
 
 
 def refuse_unchecked_takeover(config: Config) -> None:

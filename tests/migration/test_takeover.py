@@ -187,6 +187,11 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled):
             block_until(lambda: "in all" in new.said, logs=lambda: new.said)
             put(old.store, "/audit/late")
             assert "has changed since the copy began" in new.refusal()
+    inner = volume.folders[0] / ".trilith"
+    shutil.rmtree(inner / "chunk-1/mirrors")
+    for name in ("cluster.toml", "cluster.copy"):
+        (inner / name).unlink()
+    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan").stderr
 
 
 def test_a_stored_target_gets_the_events_of_new_objects_and_none_of_the_copies(tmp_path, request):

@@ -53,6 +53,7 @@ from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import Setup
 from cluster.local.sudo import readable, require_access
 from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
+from cluster.local.takeover import refuse_unfinished_remains
 from cluster.ports import require_reachable_name
 from cluster.process import read_pid
 from metaraft.recovery.sources import Source, examine, verify_member
@@ -248,6 +249,8 @@ def _examine(found: Remains, options: _Options, given_key: Path | None, root: Pa
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_sources(found, options.owner)
         packed, setup = choose_setup(found, sources[0].cluster_id)
+        if setup is None:
+            refuse_unfinished_remains(found.folder)
         voters = _verified_voters(found, sources, setup) if setup else None
         if setup and voters:
             refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)

@@ -55,11 +55,10 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, s
 from cluster.local.endpoints import STARTING_FILE, Endpoints
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
-from cluster.local.takeover import COPYING_VARIABLE, REPORT_FILE, has_cluster, may_have_run, stamps_of
+from cluster.local.takeover import COPYING_VARIABLE, RECORD_NAME, REPORT_FILE, has_cluster, may_have_run, stamps_of
 from cluster.ports import join_listen
 from cluster.text import plural
 
-_RECORD_NAME = ".takeover"
 _PRIVATE_PORTS = {"listen": "127.0.0.1", "port": 0, "admin_listen": "127.0.0.1", "admin_port": 0}
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
@@ -204,7 +203,7 @@ class Takeover:
         show(f"0 of {found.objects:,} objects")
         store_targets(self._targets, config, endpoints)
         access, operator = local(config, endpoints.object), local(config, endpoints.operator)
-        record = Path(config.home, _RECORD_NAME)
+        record = Path(config.home, RECORD_NAME)
         with progress(report, Total(found.objects, found.bytes, is_known=True), show, 1.0):
             outcome = import_volume(self._volume, access, operator, record, report, found)
         with S3Client(access) as client:
@@ -229,7 +228,7 @@ class Takeover:
         state = replace(state, losses=losses.count, notes=len(notes), first_losses=names, first_buckets=buckets)
         _record(folders, replace(state, finished=now))
         for one in (one for one in folders.own if not one.problem):
-            shutil.rmtree(one.path / _RECORD_NAME, ignore_errors=True)
+            shutil.rmtree(one.path / RECORD_NAME, ignore_errors=True)
         say("the takeover is finished; MinIO's files are unchanged, and `trilith status` names them")
 
     def _compare(self, folders: FolderSet, state: TakeoverConfig) -> None:
