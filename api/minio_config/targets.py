@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from api.minio_config.variables import Variables
 from cluster.errors import Refused
@@ -30,15 +30,16 @@ class _Fields:
 
 
 def given_targets(variables: Variables) -> dict[str, Target]:
-    """The enabled targets, by the names under which MinIO's ARNs find them. Raises as `Variables`."""
-    found: dict[str, Target] = {}
-    for kind, read in _KINDS.items():
-        for ending in variables.endings(f"NOTIFY_{kind}_ENABLE"):
-            if (fields := _Fields(variables, kind, ending)).is_on("ENABLE"):
-                if (name := ending.removeprefix("_") or kind.lower()) in found:
-                    raise Refused("BadConfig", f"two kinds of MINIO_NOTIFY_ targets have the id {name}; rename one")
-                found[name] = read(fields) | {"format": "minio"}
-    return found
+    """The enabled targets, by the names under which MinIO's ARNs find them: `ID`, or `ID-KIND` if several kinds have
+    that id. Raises as `Variables`."""
+    found = [
+        (ending.removeprefix("_") or kind.lower(), kind.lower(), read(fields) | {"format": "minio"})
+        for kind, read in _KINDS.items()
+        for ending in variables.endings(f"NOTIFY_{kind}_ENABLE")
+        if (fields := _Fields(variables, kind, ending)).is_on("ENABLE")
+    ]
+    names = [name for name, _, _ in found]
+    return {name if names.count(name) == 1 else f"{name}-{kind}": target for name, kind, target in found}
 
 
 def _webhook(fields: _Fields) -> Target:
@@ -63,8 +64,10 @@ def _kafka(fields: _Fields) -> Target:
 
 
 def _nats(fields: _Fields) -> Target:
+    scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
+    query = "" if fields.is_on("JETSTREAM") else "?jetstream=off"
     return {
-        "url": f"{'natss' if fields.is_on('TLS') else 'nats'}://{fields.text('ADDRESS')}/{fields.text('SUBJECT')}",
+        "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",
         "user": fields.text("USERNAME"),
         "secret": fields.text("PASSWORD") or fields.text("TOKEN"),
         "ca": fields.files("CERT_AUTHORITY"),
@@ -78,4 +81,21 @@ def _amqp(fields: _Fields) -> Target:
     return {"url": f"{fields.text('URL')}?{urlencode(query)}"}
 
 
-_KINDS: dict[str, Callable[[_Fields], Target]] = {"WEBHOOK": _webhook, "KAFKA": _kafka, "NATS": _nats, "AMQP": _amqp}
+def _redis(fields: _Fields) -> Target:
+    given = fields.text("FORMAT") or "namespace"
+    if (structure := {"namespace": "hash", "access": "list"}.get(given.lower())) is None:
+        raise Refused("BadConfig", f"MINIO_NOTIFY_REDIS_FORMAT is {given!r}; it must be namespace or access")
+    return {
+        "url": f"redis://{fields.text('ADDRESS')}?{urlencode({structure: fields.text('KEY')})}",
+        "user": fields.text("USER") if fields.text("PASSWORD") else "",
+        "secret": fields.text("PASSWORD"),
+    }
+
+
+_KINDS: dict[str, Callable[[_Fields], Target]] = {
+    "WEBHOOK": _webhook,
+    "KAFKA": _kafka,
+    "NATS": _nats,
+    "AMQP": _amqp,
+    "REDIS": _redis,
+}

@@ -10,6 +10,7 @@ command that uses the addition enters the log only at that level.
 | a field of a command, a result, a row, or a struct inside one | `added: ClassVar = {"acl": 2}` in its class |
 | a checksum algorithm | an entry in `ADDED_ALGORITHMS` |
 | a kind of IAM entity | an entry in `ADDED_KINDS` |
+| a kind of target | an entry in `ADDED_TARGET_KINDS` |
 
 An added field follows all older fields, and its default means what the program did before. While the field has its
 default it needs no level, and `metaraft.rows.encoding` leaves it out of the row.
@@ -28,10 +29,11 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
 from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, Coded
+from metaraft.protocol.targets import ADDED_TARGET_KINDS, TargetKind
 
 type _Getter = Callable[[Struct], tuple[object, ...]]
 
-_ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS}
+_ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS, **ADDED_TARGET_KINDS}
 
 
 def version_needed(command: AnyCommand) -> int:
@@ -46,7 +48,7 @@ def _has_one_level(kind: type[Struct]) -> bool:
 
 
 def _may_be_added(annotation: object) -> bool:
-    return annotation in (ChecksumAlgorithm, EntityKind, ChunkRef) or hasattr(annotation, "added")
+    return annotation in (ChecksumAlgorithm, EntityKind, TargetKind, ChunkRef) or hasattr(annotation, "added")
 
 
 def _level_by_fields(command: AnyCommand) -> int:

@@ -19,7 +19,10 @@ TARGET_NAME_BYTES_MAX = 64
 
 ALL_ACCOUNTS = "*"
 
-type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3"]
+type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3", "redis"]
+
+ADDED_TARGET_KINDS = {"redis": 5}
+"""The feature level of each kind that is younger than the commands on targets."""
 
 type MessageFormat = Literal["aws", "minio"]
 

@@ -96,7 +96,7 @@ def test_targets_follow_their_variables(folder):
             "APP": f"http://{host}/hook",
             "webhook": f"http://{host}/other",
             "kafka": f"kafkas://{host}/t?sasl=SCRAM-SHA-512",
-            "nats": f"nats://{host}/s",
+            "nats": f"nats://{host}/s?jetstream=off",
             "amqp": f"amqp://{host}?exchange=e&routing_key=k",
         }
 

@@ -142,7 +142,8 @@ def add(
     URL is one of these; a further s in the scheme means TLS:
       http://HOST/PATH
       kafka://HOST/TOPIC
-      nats://HOST/SUBJECT
+      nats://HOST/SUBJECT[?jetstream=off]
+      redis://HOST?list=KEY
       amqp://HOST?queue=NAME
       s3+http://HOST/BUCKET  (another store, for `trilith replication add`)
     """

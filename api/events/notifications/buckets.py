@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 
 import trio
+from msgspec.structs import replace
 
 from api.access.call import Call
 from api.events.notifications.messages import send_test
@@ -41,6 +42,7 @@ class Notifications:
 
         Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
         """
+        rules = await self._by_kind(rules, call)
         check_rules(rules)
         found, stored = await self._read(bucket, call)
         before = rules_of(stored)
@@ -69,6 +71,14 @@ class Notifications:
                     raise
             else:
                 return rules
+
+    async def _by_kind(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:
+        """MinIO allows one id for several kinds of targets, so its `ID:KIND` prefers a target named `ID-KIND`."""
+        if not any(rule.is_for_minio for rule in rules):
+            return rules
+        known = {one.name for one in await read_targets(MetaCalls(self._meta, until=call.deadline))}
+        named = ((rule, f"{rule.target}-{rule.arn.rpartition(':')[2]}") for rule in rules)
+        return [replace(rule, target=name) if rule.is_for_minio and name in known else rule for rule, name in named]
 
     async def _read(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
         """A bucket, and its encoded rules for each target."""

@@ -23,6 +23,8 @@ KINDS = {
     "natss": "nats",
     "amqp": "amqp",
     "amqps": "amqp",
+    "redis": "redis",
+    "rediss": "redis",
 }
 """The kind of target for each scheme of a URL. A scheme with a further `s` uses TLS."""
 

@@ -1,4 +1,8 @@
-"""Messages to a subject of NATS JetStream. The stream acknowledges each one, and drops a repeated one by its id."""
+"""Messages to a subject of NATS.
+
+A stream of JetStream acknowledges each message, and drops a repeated one by its id. With `?jetstream=off` a message is
+acknowledged once the server has passed it to the present subscribers, if there are any.
+"""
 
 import re
 from contextlib import AbstractAsyncContextManager
@@ -14,7 +18,7 @@ from api.events.senders.relay import route_to
 from api.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
 
-_FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT, or natss://... for TLS"
+_FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 
 
@@ -23,7 +27,9 @@ def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
 
 
 def check(destination: Destination) -> BrokerUrl:
-    url = parse_url(destination.url, form=_FORM, port=4222)
+    url = parse_url(destination.url, form=_FORM, port=4222, options=["jetstream"])
+    if url.options.get("jetstream", "on") not in ("on", "off"):
+        raise invalid_url("jetstream must be on or off", _FORM)
     if not _SUBJECT.fullmatch(url.path):
         raise invalid_url("it needs a subject without spaces and wildcards", _FORM)
     return url
@@ -69,6 +75,21 @@ class _Connection:
         self._error = error
 
     async def publish(self, message: Message) -> None:
+        if self._url.options.get("jetstream") == "off":
+            await self._to_subscribers(message)
+        else:
+            await self._to_stream(message)
+
+    async def _to_subscribers(self, message: Message) -> None:
+        """The server handles a connection in order, so its refusal arrives before the echo of a later ping."""
+        before = self._error
+        await self._client.publish(self._url.path, message.body)
+        for _ in range(2):  # the library's first ping overtakes the message in its buffer
+            await self._client.flush(int(BROKER_WAIT_S))
+        if self._error is not before or not self.is_open:
+            raise BrokerError(f"NATS took no message for the subject {self._url.path}: {self._error}")
+
+    async def _to_stream(self, message: Message) -> None:
         stream = self._client.jetstream(timeout=0.9 * BROKER_WAIT_S)  # before our own timeout, which knows no reason
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
         try:
@@ -76,7 +97,9 @@ class _Connection:
         except NoStreamResponseError:
             raise BrokerError(f"no stream of JetStream takes the subject {subject}; add it to a stream") from None
         except TimeoutError:  # the server reports a missing permission apart from the request
-            cause = self._error or "the server is silent, or the subject has subscribers but no stream"
+            cause = (
+                self._error or "the server is silent, or the subject has subscribers but no stream (use ?jetstream=off)"
+            )
             raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
 
     async def close(self) -> None:

@@ -16,6 +16,7 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Resume, Touch
+from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
     AccessCommand,
@@ -360,6 +361,10 @@ def commands_with(checksums: dict[Any, Checksum]) -> dict[str, Command]:
 def test_a_checksum_of_a_new_algorithm_needs_version_2(name: str) -> None:
     assert version_needed(commands_with(CRC)[name]) == 1
     assert version_needed(commands_with(NEW)[name]) == 2
+
+
+def test_a_target_for_redis_needs_level_5() -> None:
+    assert [version_needed(SetTarget(Target("redis", kind, ""))) for kind in ("nats", "redis")] == [3, 5]
 
 
 def test_only_additions_need_version_2() -> None:

@@ -31,6 +31,9 @@ def kind_of(url):
         ("kafka://host/topic?sasl=plain", "both a user and a password"),
         ("nats://host/events.>", "without spaces and wildcards"),
         ("nats://host/a%20b", "without spaces and wildcards"),
+        ("nats://host/a?jetstream=no", "on or off"),
+        ("redis://host?list=a&hash=b", "either a list or a hash"),
+        ("redis://host/events?list=a", "must be a number"),
         ("amqp://host/vhost", "either a queue or an exchange"),
         ("amqp://host?queue=a&exchange=b", "either a queue or an exchange"),
         ("amqp://host?queue=" + "q" * 256, "more than 255 bytes"),
@@ -62,7 +65,9 @@ def test_text_that_is_no_pem_is_refused(field):
         tls_context(**{"ca": "", "certificate": "", field: "/etc/ssl/a.pem"})
 
 
-@pytest.mark.parametrize("form", ["nats://127.0.0.1:{}/a", "amqp://127.0.0.1:{}?queue=a"])
+@pytest.mark.parametrize(
+    "form", ["nats://127.0.0.1:{}/a", "amqp://127.0.0.1:{}?queue=a", "redis://127.0.0.1:{}?list=a"]
+)
 async def test_a_closed_port_is_the_reason(form):
     url = form.format(*free_ports(1))
     async with kind_of(url).connect(Destination(url)) as sender:
