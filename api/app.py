@@ -43,6 +43,7 @@ from api.http.messages import Handler, Request, Response
 from api.http.networks import is_public
 from api.http.ports import PortName
 from api.iam.composition import compose_iam
+from api.iam.external_users import ExternalUsers
 from api.iam.ldap.users import LdapUsers
 from api.key_files import KeyUpdates
 from api.kms.administration import KeyAdministration
@@ -186,8 +187,8 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
-    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root.account_id)
-    keyring, keys, authorizer = build_access_control(meta, sealer, root, regions.of, ldap.open, key_uses)
+    regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root.account_id)
+    keyring, keys, authorizer = build_access_control(meta, sealer, root, regions.of, external.open, key_uses)
     operations = Operations.over(
         meta,
         writer,
@@ -204,7 +205,9 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )
-    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer, ldap)
+    return DataPath(
+        meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys, authorizer, external.ldap
+    )
 
 
 def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:

@@ -21,7 +21,7 @@ import msgspec
 from cluster.errors import Refused
 from cluster.ldap import LdapConfig
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
-from cluster.oidc import OidcConfig, invalid_oidc
+from cluster.oidc import JWKS_URL, OidcConfig, invalid_oidc
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
 from cluster.work_folder import HOME_LINK, OWN_FILES, RUN_NAME, home_of, is_work_folder
@@ -300,6 +300,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """The incarnations that the cluster was created with, by slot."""
         return dict(enumerate(self.founders, 1)) or {member.slot: member.incarnation for member in self.member}
 
+    @property
+    def has_secrets(self) -> bool:
+        """Whether the file has a password for sign-in, so that only its owner may read it."""
+        return bool(self.ldap.bind_password) or any(each.client_secret for each in self.oidc)
+
     def issuers(self) -> tuple[OidcConfig, ...]:
         """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""
         return tuple(
@@ -392,6 +397,7 @@ def invalid(config: Config) -> str | None:
         or _invalid_s3(config.s3)
         or invalid_oidc(config.oidc)
         or config.ldap.invalid()
+        or _insecure_sign_in(config)
         or _invalid_audit(config.audit)
         or config.outbound.invalid()
     )
@@ -441,6 +447,13 @@ def _invalid_names(names: list[str]) -> str | None:
             return f"node name {name!r} is not allowed: 1 to 63 letters, digits and hyphens, and not 'supervisor'"
     doubled = {name for name in names if names.count(name) > 1}
     return f"node names are given twice: {', '.join(sorted(doubled))}" if doubled else None
+
+
+def _insecure_sign_in(config: Config) -> str | None:
+    is_plain = any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in config.oidc)
+    if (is_plain or config.ldap.tls != "verified") and not config.s3.like_minio:
+        return f"{'oidc.discovery_url without https://' if is_plain else 'this ldap.tls'} needs s3.like_minio"
+    return None
 
 
 def _invalid_s3(section: S3Config) -> str | None:

@@ -2,15 +2,18 @@
 
 import re
 from collections.abc import Iterable
+from typing import Literal
 from urllib.parse import unquote
 
 import msgspec
 
-_URL = r"ldaps?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?/?"
+_URL = r"ldaps?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?/?"
+_COMPARISON = r"\(([A-Za-z][\w-]*)=([^()*]*)%s([^()*]*)\)"
 
 
 class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An LDAP directory whose users may sign in. `urls` are its servers; `ldap://` means StartTLS.
+    """An LDAP directory whose users may sign in. `urls` are its servers; `ldap://` means StartTLS, unless
+    `tls` is off.
 
     The account `bind_dn` searches below `user_bases` with `user_filter`, and below `group_bases` with `group_filter`.
     In a filter, `%s` stands for the user's name and `%d` for the user's DN. Without `group_filter`, the attribute
@@ -27,6 +30,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     group_bases: tuple[str, ...] = ()
     group_filter: str = ""
     policies: dict[str, tuple[str, ...]] = {}
+    tls: Literal["verified", "unverified", "off"] = "verified"
 
     def __repr__(self) -> str:
         return f"LdapConfig(urls={self.urls!r})"
@@ -34,13 +38,19 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     @property
     def name_attribute(self) -> str:
         """The first attribute that `user_filter` compares with the name. Empty if there is none."""
-        found = re.search(r"\(([A-Za-z][\w-]*)=[^()*]*%s[^()*]*\)", self.user_filter)
+        found = re.search(_COMPARISON, self.user_filter)
         return found[1] if found else ""
+
+    def login_in(self, value: str) -> str:
+        """A value of `name_attribute` without the text that the filter adds, as `(mail=%s@example.com)` does."""
+        added = re.search(_COMPARISON, self.user_filter)
+        found = added and re.fullmatch(f"{re.escape(added[2])}(.+){re.escape(added[3])}", value, re.IGNORECASE)
+        return found[1] if found else value
 
     def policies_of(self, dns: Iterable[str]) -> tuple[str, ...]:
         """The names of the policies of these groups and users."""
-        own = set(map(_comparable, dns))
-        return tuple(sorted({name for dn, names in self.policies.items() if _comparable(dn) in own for name in names}))
+        own = set(map(comparable, dns))
+        return tuple(sorted({name for dn, names in self.policies.items() if comparable(dn) in own for name in names}))
 
     def invalid(self) -> str | None:
         """Why the section is not valid, or None. Without `urls`, sign-in is off and the other keys have no effect."""
@@ -50,6 +60,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
             "ldap.urls must be like ldaps://HOST:636, or ldap://HOST:389 for StartTLS": all(
                 re.fullmatch(_URL, url) for url in self.urls
             ),
+            "ldap.tls is off, but ldap.urls has ldaps://": self.tls != "off" or "ldaps:/" not in str(self.urls),
             'ldap.user_bases is missing; it is like ["ou=people,dc=example,dc=com"]': self.user_bases,
             "ldap.user_filter must compare an attribute with the name, as (uid=%s) does": self.name_attribute,
             "ldap.bind_dn goes with one of bind_password and bind_password_file": passwords == bool(self.bind_dn),
@@ -62,7 +73,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         return next((reason for reason, holds in rules.items() if self.urls and not holds), None)
 
 
-def _comparable(dn: str) -> tuple[str, ...]:
+def comparable(dn: str) -> tuple[str, ...]:
     """The parts of a DN, without differences of letter case, spaces and escapes (RFC 4514)."""
     encoded = re.sub(
         r"\\([0-9A-Fa-f]{2})|\\([ -~])", lambda found: "%" + (found[1] or f"{ord(found[2]):x}"), dn.replace("%", "%25")

@@ -1,10 +1,12 @@
 """The sections `[[oidc]]` of `cluster.toml`."""
 
+import base64
+import hashlib
 import re
 
 import msgspec
 
-_ISSUER = re.compile(r"https?://[A-Za-z0-9.:-]+(/[!-~]*)?")
+_ISSUER = re.compile(r"https?://[A-Za-z0-9._:-]+(/[!-~]*)?")
 JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
 _ROLE_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
 
@@ -16,7 +18,12 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     `token_file` a bearer token for them.
 
     With `client_id`, the console offers sign-in by this issuer, under the name `label`. A user gets the first of the
-    `roles` in root's account that trusts that user. A confidential client has a `client_secret_file`."""
+    `roles` in root's account that trusts that user. A confidential client has a `client_secret_file` or a
+    `client_secret`. `redirect_url` is the address that is registered at the issuer, relative to the console's page.
+
+    Instead of a role, each user can get the `policies`, or the policies that the claim `policy_claim` names. With
+    `user_info`, STS also asks the issuer for claims. `discovery_url` reaches such an issuer by an inner address: that
+    document then gives the issuer's name, and the scopes if `scopes` is empty."""
 
     issuer: str
     jwks_url: str = ""
@@ -28,6 +35,26 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     roles: tuple[str, ...] = ()
     scopes: tuple[str, ...] = ("email", "profile")
     label: str = ""
+    client_secret: str = ""
+    redirect_url: str = ""
+    policies: tuple[str, ...] = ()
+    policy_claim: str = ""
+    user_info: bool = False
+    discovery_url: str = ""
+
+    def __repr__(self) -> str:
+        return f"OidcConfig(issuer={self.issuer!r}, audiences={self.audiences!r})"
+
+    @property
+    def gives_policies(self) -> bool:
+        """Whether its users get policies without a role."""
+        return bool(self.policies or self.policy_claim)
+
+    @property
+    def role_name(self) -> str:
+        """The name by which MinIO's clients ask for the `policies`, as if they were a role."""
+        digest = hashlib.sha1(self.audiences[0].encode(), usedforsecurity=False).digest()
+        return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
 def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
@@ -35,25 +62,39 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
     for each in issuers:
         if not _ISSUER.fullmatch(each.issuer):
             return f"oidc.issuer is {each.issuer!r}; it must be https://HOST or https://HOST/PATH"
-        if not each.jwks_url and not JWKS_URL.fullmatch(each.issuer):
+        if not (each.jwks_url or each.discovery_url) and not JWKS_URL.fullmatch(each.issuer):
             return f"oidc.jwks_url is missing; {each.issuer!r} needs one, because it does not begin with https://"
         if each.jwks_url and not JWKS_URL.fullmatch(each.jwks_url):
             return f"oidc.jwks_url is {each.jwks_url!r}; it must begin with https://, or http://127.0.0.1"
         if not all(each.audiences) or not each.audiences:
             return f"oidc.audiences of {each.issuer!r} must name at least one audience"
-        if reason := _invalid_sign_in(each):
+        if reason := _invalid_policies(each, issuers) or _invalid_sign_in(each):
             return reason
-    return None if len({each.issuer for each in issuers}) == len(issuers) else "an oidc.issuer is given twice"
+    names = [each.issuer for each in issuers if not each.gives_policies]
+    return None if len({*names}) == len(names) else "an oidc.issuer is given twice"
+
+
+def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str | None:
+    if sum(map(bool, (oidc.roles, oidc.policies, oidc.policy_claim))) > 1:
+        return f"{oidc.issuer!r} can have only one of oidc.roles, oidc.policies and oidc.policy_claim"
+    if not oidc.gives_policies:
+        is_meant = oidc.discovery_url or oidc.user_info
+        return "oidc.discovery_url and oidc.user_info need oidc.policies or oidc.policy_claim" if is_meant else None
+    if oidc.discovery_url and not _ISSUER.fullmatch(oidc.discovery_url):
+        return f"oidc.discovery_url is {oidc.discovery_url!r}; it must be https://HOST/PATH"
+    if sum(each.gives_policies and not {*each.audiences}.isdisjoint(oidc.audiences) for each in issuers) > 1:
+        return f"two sections [[oidc]] give policies to one audience of {oidc.issuer!r}"
+    return None
 
 
 def _invalid_sign_in(oidc: OidcConfig) -> str | None:
     if not oidc.client_id:
-        is_meant = oidc.roles or oidc.client_secret_file or oidc.label
+        is_meant = oidc.roles or oidc.client_secret_file or oidc.client_secret or oidc.label
         return f"oidc.client_id of {oidc.issuer!r} is missing; sign-in to the console needs it" if is_meant else None
     if oidc.client_id not in oidc.audiences:
         return f"oidc.client_id {oidc.client_id!r} must also be one of oidc.audiences"
-    if not JWKS_URL.fullmatch(oidc.issuer):
+    if not oidc.discovery_url and not JWKS_URL.fullmatch(oidc.issuer):
         return f"oidc.issuer is {oidc.issuer!r}; for sign-in it must begin with https://, or http://127.0.0.1"
-    if not oidc.roles or not all(map(_ROLE_NAME.fullmatch, oidc.roles)):
+    if not (oidc.roles or oidc.gives_policies) or not all(map(_ROLE_NAME.fullmatch, oidc.roles)):
         return f'oidc.roles of {oidc.issuer!r} must have the names of the roles that users get, such as ["admins"]'
     return None

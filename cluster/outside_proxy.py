@@ -7,6 +7,7 @@ not cut a cluster off from its Vault.
 
 import contextlib
 import ipaddress
+import os
 from base64 import b64encode
 from typing import NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
@@ -20,13 +21,17 @@ _FORM = "http://[USER:PASSWORD@]HOST:PORT"
 
 
 class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The URL of the `proxy`, and the hosts, domains and networks that are reached directly."""
+    """The URL of the `proxy`, and the hosts, domains and networks that are reached directly. The files in
+    `ca_folder` have authorities that are trusted besides the system's."""
 
     proxy: str = ""
     no_proxy: tuple[str, ...] = ()
+    ca_folder: str = ""
 
     def invalid(self) -> str | None:
         """Why the section cannot be used, or None."""
+        if self.ca_folder and not self.ca_folder.startswith("/"):
+            return "outbound.ca_folder must begin with /"
         return f"outbound.proxy must be like {_FORM}" if self.proxy and _parsed(self.proxy) is None else None
 
 
@@ -50,6 +55,13 @@ def set_proxy(settings: OutboundConfig) -> None:
     """Apply the section to this whole process, before it calls any service."""
     global _settings  # noqa: PLW0603 - like the variables, it is a property of the process
     _settings = settings
+
+
+def further_authorities() -> list[str]:
+    """The files in the section's `ca_folder`; none if this host lacks that folder."""
+    with contextlib.suppress(OSError), os.scandir(_settings.ca_folder) as entries:
+        return sorted(entry.path for entry in entries if entry.is_file())
+    return []
 
 
 def proxy_url(url: str) -> str | None:

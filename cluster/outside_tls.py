@@ -9,6 +9,8 @@ import os
 import ssl
 import sys
 
+from cluster.outside_proxy import further_authorities
+
 _BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
 """Variables that name further authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
 
@@ -23,15 +25,15 @@ _SYSTEM_BUNDLES = (
 def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
     """A client context that verifies the server's certificate and name. It reads files, so it blocks.
 
-    It trusts the authorities in `ca_file` alone. Without that file, it trusts those of the system and of the usual
-    variables. Raises OSError if `ca_file` cannot be used.
+    It trusts the authorities in `ca_file` alone. Without that file, it trusts those of the system, of the usual
+    variables and of `outbound.ca_folder`. Raises OSError if `ca_file` cannot be used.
     """
     context = ssl.create_default_context(cafile=ca_file or None)
     # Python 3.13 requires key identifiers and key usages, which many private authorities omit.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
     if not ca_file:
-        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES}
+        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES} | {*further_authorities()}
         if not os.environ.get("SSL_CERT_FILE"):
             bundles.update(["/etc/ssl/cert.pem"] if sys.platform == "darwin" else _SYSTEM_BUNDLES)
         for bundle in filter(None, bundles):

@@ -68,7 +68,8 @@ api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buck
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.s3.objects < api.s3.minio < api.s3
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.iam.sts < api.iam.ldap < api.iam, api.operator.status, api.steward
+api.iam.entities < api.iam.external < api.iam.sts
+api.iam.sts < api.iam.ldap < api.iam.external_users < api.iam, api.operator.status, api.steward
 api.data < api.steward.repair < api.steward
 api.operations, api.steward.repair < api.steward.rewrites < api.steward
 api.native, api.outbound, api.s3.auth, api.s3.formats < api.client

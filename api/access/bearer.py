@@ -77,7 +77,7 @@ class Authenticator:
         if not hmac.compare_digest(secret.encode(), known.secret.encode()):
             raise _refused()
         if known.principal.session is None or not known.principal.session.has_own_rights:
-            raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or an LDAP user")
+            raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or of a sign-in")
         return known.principal
 
 

@@ -13,7 +13,7 @@ from api.access.policies.decision import Attached, Bucket, Caller
 from api.access.policies.document import EVERYTHING, Policy, parse
 from api.access.policies.statements import Kind
 from api.access.principal import Principal, account_id
-from api.access.sessions import LdapUser, Session
+from api.access.sessions import Session
 from api.http.timestamps import iso_second
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.iam.model import (
@@ -120,7 +120,7 @@ def user_session(parent: Principal, session: Session) -> Principal:
     """The principal of temporary credentials that a user or an account has got for itself, or (with a `name`) for a
     federated user. Such a user has no rights but those that the session's policies name."""
     own = parent.caller
-    facts = {**own.facts, **_session_facts(session)}
+    facts = {**own.facts, **session_facts(session)}
     policies = tuple(compiled(document, "identity") for document in session.policies)
     caller = replace(own, session_policies=policies, facts=facts)
     if session.name:
@@ -143,7 +143,7 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
     role = found.role
     number = account_id(role.account)
     facts = {"aws:userid": f"{role.role_id}:{session.name}", **tag_keys(_PRINCIPAL_TAG, role.tags)}
-    facts |= _session_facts(session)
+    facts |= session_facts(session)
     caller = Caller(
         "session",
         role.account,
@@ -160,24 +160,7 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
     return Principal(role.account, "user", shown, identity=caller, session=session, sender=sender)
 
 
-def ldap_session(account: str, session: Session, user: LdapUser, policies: tuple[Attached, ...]) -> Principal:
-    """The principal of a user of the directory. It has no `aws:username`, by which it could pass for an IAM user."""
-    number, name = account_id(account), f"ldap:{user.name}"
-    arn = f"arn:aws:sts::{number}:ldap-user/{user.name}"
-    caller = Caller(
-        "session",
-        account,
-        number,
-        arn,
-        arn,
-        identity_policies=policies,
-        session_policies=tuple(compiled(document, "identity") for document in session.policies),
-        facts={"aws:userid": name, "ldap:username": user.name, "ldap:user": user.dn, **_session_facts(session)},
-    )
-    return Principal(account, "user", name, identity=caller, session=session, sender=name)
-
-
-def _session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
+def session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
     """The condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
     facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
     facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))

@@ -10,10 +10,11 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
+from api.access.external import ExternalUser, decode_user
 from api.access.identities import identity_of, principal_of, role_session, user_session
 from api.access.key_uses import KeyUses
 from api.access.principal import Principal
-from api.access.sessions import LdapUser, Session, check_expiry, open_session
+from api.access.sessions import Session, check_expiry, open_session
 from api.admission.places import look_up_place
 from cluster.errors import Corrupt, Refused
 from cluster.identity import ACCESS_KEY, Credentials, random_credentials
@@ -25,7 +26,7 @@ from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
-"""How long a removed key may still work at level 1 (chosen)."""
+"""How long a removed key may still work at level 1, and how long an external user is cached (chosen)."""
 
 CACHE_MAX = 1024
 """Cached keys; the oldest is evicted first (chosen)."""
@@ -46,8 +47,8 @@ class KnownKey:
     expires_at: float = float("inf")
 
 
-type OpenLdap = Callable[[Session, LdapUser, float], Awaitable[KnownKey]]
-"""Finds the principal of a user of the directory, before a deadline."""
+type OpenExternal = Callable[[ExternalUser, Session | None, str, float], Awaitable[Principal]]
+"""Finds the principal of an external user's session, or of a key with this policy, before a deadline."""
 
 
 class Keyring:
@@ -61,11 +62,11 @@ class Keyring:
         clock: Callable[[], float],
         now: Callable[[], float] = time.time,
         uses: KeyUses | None = None,
-        ldap: OpenLdap | None = None,
+        external: OpenExternal | None = None,
     ) -> None:
         """`clock` is monotonic, `now` the wall clock. `uses` gets the uses of keys."""
         self._uses = uses
-        self._ldap = ldap
+        self._external = external
         self._meta = meta
         self._sealer = sealer
         self._clock = clock
@@ -166,14 +167,16 @@ class Keyring:
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
         async with look_up_place(f"sessions of {session.parent or session.role_id or session.name}"):
-            if session.ldap is not None and self._ldap is not None:
-                known = await self._ldap(session, session.ldap, deadline)
+            if session.external is not None and self._external is not None:
+                revision = self._meta.access_revision
+                principal = await self._external(session.external, session, "", deadline)
+                known = KnownKey(principal, session.secret, revision, expires_at=self._now() + CACHE_S)
             elif session.role_id:
                 known = await self._role_session(session, deadline, trace_id)
             else:
                 parent = await self.marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)
                 principal = user_session(parent.principal, session)
-                known = KnownKey(principal, session.secret, parent.revision, expires_at=parent.expires_at)
+                known = KnownKey(principal, session.secret, parent.revision, expires_at=self._cached_until(parent))
         if len(self._sessions) >= CACHE_MAX:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session] = known
@@ -192,7 +195,7 @@ class Keyring:
         parent = await self.marked(session.parent, session.mark, deadline, trace_id)
         user = parent.principal
         principal = replace(principal, subjects=found.subjects + user.subjects, sender=user.sender, rates=user.rates)
-        return KnownKey(principal, session.secret, found.access_revision, expires_at=parent.expires_at)
+        return KnownKey(principal, session.secret, found.access_revision, expires_at=self._cached_until(parent))
 
     async def marked(
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
@@ -226,6 +229,10 @@ class Keyring:
         self._sessions.clear()
         self._generation += 1  # the response of a query in progress may be older
 
+    def _cached_until(self, parent: KnownKey) -> float:
+        """When a session of this key is read again. No access revision shows a change in the directory."""
+        return min(parent.expires_at, self._now() + CACHE_S) if parent.principal.external else parent.expires_at
+
     def _is_current(self, known: KnownKey) -> bool:
         """Whether nothing that the key was read from has changed, as far as this process knows."""
         return self._meta.access_changes.leave_valid(known.principal.subjects, known.revision)
@@ -245,7 +252,7 @@ class Keyring:
         known = self._cache.get(access_key)
         if known is None or self._now() >= known.expires_at:
             return None
-        return known if known.revision or self._clock() < known.until else None
+        return known if (known.revision and not known.principal.external) or self._clock() < known.until else None
 
     async def _query(self, access_key: str, deadline: float, trace_id: str) -> KnownKey | None:
         if not ACCESS_KEY.fullmatch(access_key):
@@ -254,7 +261,7 @@ class Keyring:
         try:
             key, principal, revision = await self._read(access_key, deadline, trace_id)
         except Refused as error:
-            if error.code != "NoSuchAccessKey":
+            if error.code not in ("NoSuchAccessKey", "InvalidCredentials", "AccessDenied"):
                 raise
             self._cache.pop(access_key, None)
             return None
@@ -279,6 +286,12 @@ class Keyring:
             if not self._meta.access_revision:
                 return old.key, principal_of(old.key, old.user), 0
         found = await self._meta.read(GetIdentity(access_key), deadline=deadline, trace_id=trace_id)
+        if found.key.external:
+            if self._external is None:
+                raise _gone()
+            own = await self._external(decode_user(found.key.external), None, found.key.policy, deadline)
+            own = replace(own, access_key=access_key, subjects=found.subjects + own.subjects)
+            return found.key, own, found.access_revision
         return found.key, replace(identity_of(found), subjects=found.subjects), found.access_revision
 
     def _store(self, access_key: str, known: KnownKey) -> None:

@@ -8,6 +8,7 @@ from typing import Literal
 import msgspec
 from blake3 import blake3
 
+from api.access.external import ExternalUser
 from api.access.policies.condition_keys import tag_keys
 from api.access.policies.decision import Caller
 from api.access.sessions import Session
@@ -52,6 +53,7 @@ class Principal:
     """The user whose share of an API process its requests use, with that user's `rates`. All keys and sessions of a
     user have the same sender, and no caller can choose it."""
     rates: Rates | None = field(default=None, compare=False)
+    external: ExternalUser | None = field(default=None, compare=False)
 
     @property
     def caller(self) -> Caller:

@@ -10,6 +10,7 @@ import binascii
 
 import msgspec
 
+from api.access.external import ExternalUser, LdapUser, WebUser
 from api.access.policies.condition_keys import Claim
 from cluster.errors import Corrupt, Refused
 from cluster.identity import Credentials, random_credentials
@@ -22,15 +23,6 @@ _CONTEXT = "session "
 """Before the access key in the associated data. No access key has a space, so no stored secret is a token."""
 
 
-class LdapUser(msgspec.Struct, frozen=True, array_like=True):
-    """A user of the LDAP directory at sign-in. `login` is what the user typed, and `name` what the directory has."""
-
-    login: str
-    dn: str
-    name: str
-    policies: tuple[str, ...]
-
-
 class Session(msgspec.Struct, frozen=True, array_like=True):
     """What a token contains. Times are Unix seconds.
 
@@ -40,7 +32,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     that must allow each request, too. `provider`: who vouched for the user of a role, and `claims` what it said of
     that user. `tags`: session tags; those with a key in `transitive` pass to the sessions that this one requests, and
     so does `source_identity`. New fields go at the end: older programs ignore them, and older tokens lack them.
-    A session with `ldap` has neither a parent nor a role, so older programs refuse it.
+    A session with `ldap` or `web` has neither a parent nor a role, so older programs refuse it.
     """
 
     secret: str
@@ -57,11 +49,17 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     transitive: tuple[str, ...] = ()
     source_identity: str = ""
     ldap: LdapUser | None = None
+    web: WebUser | None = None
+
+    @property
+    def external(self) -> ExternalUser | None:
+        """The user of the directory or of an issuer who has signed in."""
+        return self.ldap or self.web
 
     @property
     def has_own_rights(self) -> bool:
-        """Whether it acts for a role or a user of the directory, and not for the user of an access key."""
-        return bool(self.role_id) or self.ldap is not None
+        """Whether it acts for a role or an external user, and not for the user of an access key."""
+        return bool(self.role_id) or self.external is not None
 
     def __repr__(self) -> str:
         return f"Session(parent={self.parent!r}, role_id={self.role_id!r}, name={self.name!r})"

@@ -31,7 +31,7 @@ from cluster.errors import Refused, TrilithError
 
 def is_console(path: bytes) -> bool:
     """Whether a path is the console's, or redirects there. `console_blueprint` has a route for every such path."""
-    return path in (b"/", b"/login") or path.startswith((b"/console", b"/browser"))
+    return path in (b"/", b"/login", b"/oauth_callback") or path.startswith((b"/console", b"/browser"))
 
 
 def console_blueprint(
@@ -52,6 +52,11 @@ def console_blueprint(
         """MinIO's console has a bucket at `/browser/BUCKET`."""
         bucket = quote(path.lstrip("/").partition("/")[0])
         return "", 302, {"location": f"{sessions.address.location(request.message)}#/buckets/{bucket}"}
+
+    @blueprint.route("/oauth_callback", methods=ANY_METHOD)
+    async def come_back() -> ResponseReturnValue:
+        """The address that MinIO's users have registered at their issuers."""
+        return "", 302, {"location": f"console/?{quote(request.message.query, safe='%&=+')}"}
 
     @blueprint.post("/console/zip")
     async def download_zip() -> ResponseReturnValue:

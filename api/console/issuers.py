@@ -4,7 +4,7 @@
    storage of its tab. Unlike a cookie, that storage cannot be written by pages from the object port.
 2. The issuer leads the browser back to the page, which calls `finish` with the attempt, the state and the code.
 3. `finish` exchanges the code for an ID token, asks UserInfo for the claims that the token lacks, and calls
-   AssumeRoleWithWebIdentity for each configured role.
+   AssumeRoleWithWebIdentity for each configured role. An issuer that gives policies needs no role.
 
 So no process keeps anything between the steps, and none needs to know the address of a proxy. The issuer accepts only
 the addresses that are registered there.
@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 from copy import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
-from urllib.parse import quote_plus, urlencode, urlsplit
+from urllib.parse import quote_plus, urlencode, urljoin, urlsplit
 
 import msgspec
 import trio
@@ -32,13 +32,14 @@ from api.console.sessions import Sessions
 from api.http.messages import Request, Response
 from api.iam.sts.web_identity import (
     FETCH_S,
-    TOKEN_CHARACTERS_MAX,
     Discovery,
     Issuers,
     discover,
     exchange,
     fetch,
+    is_named,
     secure_url,
+    user_info,
 )
 from api.native.bodies import json_response, read_json
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -46,7 +47,6 @@ from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
-from cluster.text import decode_json
 from cluster.typed_files import read_secret
 
 if TYPE_CHECKING:
@@ -104,12 +104,15 @@ class IssuerSignIn:
     """Signs users in by the issuers that have a `client_id`."""
 
     def __init__(self, issuers: tuple[OidcConfig, ...], roles: Roles, sessions: Sessions, sealer: Sealer) -> None:
-        self._configs = {each.issuer: each for each in issuers if each.client_id}
+        self._configs: dict[str, OidcConfig] = {}
+        for each in issuers:
+            if each.client_id:  # one issuer may have several clients
+                self._configs[f"{each.issuer} {each.client_id}" if each.issuer in self._configs else each.issuer] = each
         self._issuers = Issuers(issuers)
         self._roles = roles
         self._sessions = sessions
         self._sealer = sealer
-        self._discovered: dict[str, tuple[float, Discovery]] = {}
+        self._discovered: dict[OidcConfig, tuple[float, Discovery]] = {}
         self._calls = trio.CapacityLimiter(CALLS_MAX)
 
     def offered(self) -> Response:
@@ -125,13 +128,15 @@ class IssuerSignIn:
         config = self._config(given.issuer)
         found = await self._discovery(config)
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
-        attempt = _Attempt(config.issuer, given.page, state, nonce, verifier, int(time.time()) + ATTEMPT_S)
+        back = urljoin(given.page, config.redirect_url) if config.redirect_url else given.page
+        scopes = config.scopes or (config.discovery_url and found.scopes_supported) or ()
+        attempt = _Attempt(given.issuer, back, state, nonce, verifier, int(time.time()) + ATTEMPT_S)
         url = _with_query(
             found.authorization_endpoint,
             response_type="code",
             client_id=config.client_id,
-            redirect_uri=given.page,
-            scope=" ".join(dict.fromkeys(("openid", *config.scopes))),
+            redirect_uri=back,
+            scope=" ".join(dict.fromkeys(("openid", *scopes))),
             state=state,
             nonce=nonce,
             code_challenge=base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("="),
@@ -149,15 +154,21 @@ class IssuerSignIn:
         attempt = self._attempt(given)
         config = self._config(attempt.issuer)
         found = await self._discovery(config)
+        if given.iss is not None and not is_named(config, found.issuer, given.iss):  # RFC 9207
+            raise _failed(f"the response is not from {config.issuer}; try again")
         token, access = await self._call(
             config, "get a token from", lambda: _tokens(config, found, attempt, given.code)
         )
         identity = await self._verified(config, token, attempt)
         failure = ""
+        more: tuple[Claim, ...] = ()
         try:
-            more = await self._call(config, "ask UserInfo of", lambda: _user_info(config, found, access, identity))
+            if config.roles or config.user_info:
+                more = await self._call(config, "ask UserInfo of", lambda: user_info(config, found, access, identity))
         except Unavailable as error:  # the ID token may suffice
-            more, failure = (), f". Claims may be missing, because {error.message}"
+            if config.user_info:
+                raise
+            failure = f". Claims may be missing, because {error.message}"
         request = replace(request, deadline=request.deadline + trio.current_time() - began)
         try:
             session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
@@ -182,15 +193,13 @@ class IssuerSignIn:
             raise _failed("this sign-in was not begun by this cluster; try again") from None
         if not hmac.compare_digest(given.state.encode(), attempt.state.encode()):
             raise _failed("the issuer's response belongs to another sign-in; try again")
-        if given.iss not in (None, attempt.issuer):  # RFC 9207
-            raise _failed(f"the response is not from {attempt.issuer}; try again")
         if time.time() >= attempt.expires_s:
             raise _failed(f"the sign-in took more than {ATTEMPT_S // 60} minutes; try again")
         return attempt
 
     async def _verified(self, config: OidcConfig, token: str, attempt: _Attempt) -> "Identity":
         try:
-            identity = await self._issuers.verify(token, time.time())
+            identity = await self._issuers.verify(token, time.time(), config)
         except Refused as error:
             remedy = {
                 "ExpiredTokenException": "; compare the clocks of this host and the issuer",
@@ -200,17 +209,17 @@ class IssuerSignIn:
         claims = dict(identity.claims)
         audiences = named if isinstance(named := claims.get("oaud"), tuple) else (named,)
         is_ours = config.client_id in audiences and claims.get("azp", config.client_id) == config.client_id
-        if claims.get("iss") != config.issuer or not is_ours:
+        if not is_ours:
             raise _failed(f"the ID token is not one of {config.issuer} for the client {config.client_id!r}")
         if claims.get("nonce") != attempt.nonce:
             raise _failed("the ID token lacks the nonce of this sign-in")
         return identity
 
     async def _discovery(self, config: OidcConfig) -> Discovery:
-        known = self._discovered.get(config.issuer)
+        known = self._discovered.get(config)
         if known is None or trio.current_time() >= known[0]:
             found = await self._call(config, "read the discovery document of", lambda: _endpoints(config))
-            known = self._discovered[config.issuer] = trio.current_time() + DISCOVERY_S, found
+            known = self._discovered[config] = trio.current_time() + DISCOVERY_S, found
         return known[1]
 
     async def _call[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
@@ -264,37 +273,13 @@ async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code:
     raise _failed(f"{said}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
 
 
-async def _user_info(
-    config: OidcConfig, found: Discovery, access_token: str, identity: "Identity"
-) -> tuple[Claim, ...]:
-    """The claims of UserInfo that the ID token lacks (OpenID Connect Core 1.0, 5.3). Raises as `fetch`."""
-    from api.iam.sts.tokens import testable_claims  # slow to import
-
-    if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
-        return ()
-    url = secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
-    headers = {"Accept": "application/json", "Authorization": f"Bearer {access_token}"}
-    status, body = await exchange(url, config.ca_file, headers)
-    if status != 200:
-        raise ValueError(f"it answered with status {status}")
-    claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
-    if claims.get("sub") != identity.subject:
-        raise ValueError("its response is about another user")
-    if "email" in signed and signed["email"] != claims.get("email"):
-        claims.pop("email_verified", None)  # it is about another address
-    more = tuple(claim for claim in claims.items() if claim[0] not in signed)
-    if len(msgspec.json.encode(more)) > TOKEN_CHARACTERS_MAX:
-        raise ValueError(f"its claims have more than {TOKEN_CHARACTERS_MAX} bytes")
-    return more
-
-
 def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
     """The headers and fields that authenticate the client, in both ways of RFC 6749, 2.3.1. Many issuers accept only
     one way for each client, and do not publish which."""
-    if not config.client_secret_file:
+    if not (config.client_secret_file or config.client_secret):
         return [({}, {})]
     try:
-        secret = read_secret(Path(config.client_secret_file))
+        secret = config.client_secret or read_secret(Path(config.client_secret_file))
     except OSError as error:
         raise _failed(f"this host cannot read its oidc.client_secret_file: {error.strerror}") from None
     pair = base64.b64encode(f"{quote_plus(config.client_id)}:{quote_plus(secret)}".encode()).decode()

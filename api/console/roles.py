@@ -9,10 +9,12 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from api.access.external import LEVEL
 from api.access.identities import compiled
 from api.access.policies.condition_keys import SESSION_CLAIMS, Claim
-from api.access.sessions import Session, open_session
+from api.access.sessions import Session, new_credentials, open_session
 from api.http.messages import Handler, Request, WholeBody
+from api.iam.external.rights import Rights
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import VERSIONS
 from api.iam.sts.claims import USER_INFO, restricting_claims, seal_claims
@@ -20,7 +22,7 @@ from api.s3.protocol import xml
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import Entity, Role
 from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
 
@@ -35,7 +37,7 @@ _SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
 class Roles:
     """The roles of `account`, which is root's."""
 
-    meta: Metadata
+    meta: AccessMetadata
     iam_api: Handler
     sealer: Sealer
     account: str
@@ -49,9 +51,11 @@ class Roles:
         user_info: tuple[Claim, ...],
         lasts_s: int,
     ) -> Session:
-        """A session of the first configured role that trusts the bearer of a token, of at most `lasts_s`. Raises
-        Refused (AccessDenied, SignInFailed), Unavailable."""
+        """A session of at most `lasts_s`, with the issuer's policies or the first configured role that trusts the
+        bearer of a token. Raises Refused (AccessDenied, SignInFailed), Unavailable."""
         identity = replace(identity, claims=identity.claims + user_info)
+        if config.gives_policies:
+            return await self._by_policies(request, config, identity, lasts_s)
         reasons, name = [], _session_name(identity)
         given = {
             "RoleSessionName": name,
@@ -84,6 +88,14 @@ class Roles:
             tested = restricting_claims(compiled(policy.document, "identity"), identity.provider, identity.claims)
             names |= tested.intersection(SESSION_CLAIMS)
         return sorted(names)
+
+    async def _by_policies(self, request: Request, config: OidcConfig, identity: "Identity", lasts_s: int) -> Session:
+        from api.iam.external.web import sign_in  # most clusters have no issuer
+
+        await self.meta.require_level(LEVEL, "Policies from an issuer")
+        request.notes.user, now = _session_name(identity), int(time.time())
+        user = await sign_in(Rights(self.meta, self.account, request.deadline), config, identity.claims)
+        return Session(new_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)
 
     async def _find(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))

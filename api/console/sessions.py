@@ -1,4 +1,4 @@
-"""Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an LDAP user.
+"""Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an external user.
 
 A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
 session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
@@ -64,7 +64,7 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class SessionFacts(msgspec.Struct, omit_defaults=True):
     """What the console shows of its user. `places`: the buckets, or prefixes in them, that its rights name; None if it
     can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
-    `dn`: the entry of a user of the LDAP directory."""
+    `dn`: the entry of a user of the LDAP directory. `issuer`: who has given the user policies without a role."""
 
     name: str
     access_key: str
@@ -75,6 +75,7 @@ class SessionFacts(msgspec.Struct, omit_defaults=True):
     arn: str
     role: str | None
     dn: str = ""
+    issuer: str = ""
 
 
 class Sessions:
@@ -120,7 +121,7 @@ class Sessions:
         token = seal_session(self._sealer, _BOUND_TO, session)
         if len(token) > _COOKIE_BYTES_MAX:
             message = f"the session needs {len(token)} bytes, and browsers keep {_COOKIE_BYTES_MAX}"
-            raise Refused("SignInFailed", f"{message}; the issuer must send fewer session tags")
+            raise Refused("SignInFailed", f"{message}; the issuer must send fewer session tags or groups")
         facts = await self._facts(request, session)
         request.notes.user, request.notes.access_key = facts.name, facts.access_key
         cookie = self._header(request, token, session.expires_s - session.issued_s)
@@ -182,7 +183,7 @@ class Sessions:
             try:
                 role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
             except Refused as error:
-                reason = error.message if session.ldap else "the role of this session was deleted"
+                reason = error.message if session.external else "the role of this session was deleted"
                 raise Refused("Unauthorized", f"{reason}; sign in again") from None
             return key, role.principal
 
@@ -211,6 +212,7 @@ class Sessions:
             arn=caller.arn,
             role=caller.parent_arn.rpartition("/")[2] if session.role_id else None,
             dn=session.ldap.dn if session.ldap else "",
+            issuer=session.web.issuer if session.web else "",
         )
 
     def _token(self, cookies: str) -> str:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
+from api.minio_config.identity import ldap_settings, openid_settings
 from api.minio_config.variables import Variables
 from cluster.config import AUDIT_TOKEN_USER, DOMAIN, S3Config
 from cluster.errors import Refused
@@ -37,21 +38,6 @@ def _s3(variables: Variables) -> dict[str, Any]:
     }
 
 
-def _ldap(variables: Variables) -> dict[str, Any]:
-    if variables.switch("IDENTITY_LDAP_ENABLE") is False or not (host := variables.text("IDENTITY_LDAP_SERVER_ADDR")):
-        return {}
-    starts_tls = variables.switch("IDENTITY_LDAP_SERVER_STARTTLS") or host.endswith(":389")
-    return {
-        "ldap.urls": [f"{'ldap' if starts_tls else 'ldaps'}://{host}"],
-        "ldap.bind_dn": variables.text("IDENTITY_LDAP_LOOKUP_BIND_DN"),
-        "ldap.bind_password": variables.secret("IDENTITY_LDAP_LOOKUP_BIND_PASSWORD"),
-        "ldap.user_bases": variables.items("IDENTITY_LDAP_USER_DN_SEARCH_BASE_DN", ";"),
-        "ldap.user_filter": variables.text("IDENTITY_LDAP_USER_DN_SEARCH_FILTER"),
-        "ldap.group_bases": variables.items("IDENTITY_LDAP_GROUP_SEARCH_BASE_DN", ";"),
-        "ldap.group_filter": variables.text("IDENTITY_LDAP_GROUP_SEARCH_FILTER"),
-    }
-
-
 def _audit(variables: Variables) -> dict[str, Any]:
     """MinIO's audit log has reads too, and its token is the whole value of the header."""
     name = "AUDIT_WEBHOOK"
@@ -78,6 +64,7 @@ _SUBJECTS: tuple[Callable[[Variables], dict[str, Any]], ...] = (
     _s3,
     _audit,
     _console,
-    _ldap,
+    ldap_settings,
+    openid_settings,
 )
 """Each returns values in the types of JSON. An empty or false value leaves its setting at the default."""

@@ -6,7 +6,7 @@ import trio
 
 from api.access.authorizer import Authorizer
 from api.access.key_uses import KeyUses
-from api.access.keyring import Keyring, OpenLdap
+from api.access.keyring import Keyring, OpenExternal
 from api.kms.names import key_name
 from api.kms.service import KeyService
 from api.operations.names import may_exist
@@ -23,9 +23,9 @@ def build_access_control(
     sealer: Sealer,
     root: Credentials,
     region_of: RegionOf,
-    ldap: OpenLdap,
+    external: OpenExternal,
     uses: KeyUses | None = None,
 ) -> tuple[Keyring, KeyService, Authorizer]:
-    keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses, ldap=ldap)
+    keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses, external=external)
     keys = KeyService(meta, sealer, keyring, region_of(None))
     return keyring, keys, Authorizer(meta, keyring, may_exist, region_of, lambda key_id: keys.arn(key_name(key_id)))

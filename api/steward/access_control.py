@@ -2,7 +2,7 @@
 
 from api.access.authorizer import Authorizer
 from api.access.keyring import Keyring
-from api.iam.ldap.users import LdapUsers
+from api.iam.external_users import ExternalUsers
 from api.kms.service import KeyService
 from api.operations.access_control import build_access_control
 from api.s3.formats.regions import Regions
@@ -21,5 +21,5 @@ def access_control(
         root_key = read_credentials(config.path(config.identity.credentials))
     except Refused:  # a host without an API; only temporary credentials that root has made need its secret
         root_key = Credentials(root, random_credentials().secret_key)
-    regions, ldap = Regions(config.s3.region), LdapUsers(config, meta, root_key.account_id)
-    return build_access_control(meta, sealer, root_key, regions.of, ldap.open)
+    regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root_key.account_id)
+    return build_access_control(meta, sealer, root_key, regions.of, external.open)

@@ -44,7 +44,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
             after = encode_like(before, with_values(decode_text(before), wanted))
             if checked(parse_toml(after, file) | base, file) != config:
                 raise Refused("BadConfig", f"{file} is written in a way that cannot be changed automatically")
-            mode = file.stat().st_mode & (0o700 if "@" in config.audit.webhook or config.ldap.bind_password else 0o777)
+            mode = file.stat().st_mode & (0o700 if "@" in config.audit.webhook or config.has_secrets else 0o777)
             write_file(file, after, mode)
             with suppress(PermissionError):  # a share with fixed modes
                 file.chmod(mode)  # the umask may have removed bits

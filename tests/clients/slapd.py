@@ -42,6 +42,8 @@ def _entry(dn, **attributes):
 class Slapd(Server):
     """Like Active Directory, it accepts a DN with an empty password. It requires TLS."""
 
+    TLS = 1
+
     def config(self, **changes):
         """The section of the manual, for this server."""
         here = {"urls": [f"ldaps://127.0.0.1:{self.port}"], "ca_file": str(self.folder / "server.crt")}
@@ -50,7 +52,7 @@ class Slapd(Server):
     def prepare(self):
         lines = [f"include /etc/ldap/schema/{name}.schema" for name in ("core", "cosine", "inetorgperson")]
         lines += ["modulepath /usr/lib/ldap", "moduleload back_mdb", "moduleload memberof", "allow bind_anon_dn"]
-        lines += ["TLSCertificateFile server.crt", "TLSCertificateKeyFile server.key", "security tls=1"]
+        lines += ["TLSCertificateFile server.crt", "TLSCertificateKeyFile server.key", f"security tls={self.TLS}"]
         lines += ["database mdb", f"suffix {SUFFIX}", "directory ."]
         (self.folder / "slapd.conf").write_text("\n".join(lines) + "\n")
         ldap = self.config()
@@ -59,9 +61,16 @@ class Slapd(Server):
             text += _entry(f"ou={unit},{SUFFIX}", objectClass="organizationalUnit")
         text += _entry(ldap.bind_dn, objectClass="person", sn="-", userPassword=ldap.bind_password)
         for name in PEOPLE:
+            mail = ["all@example.com", f"{name}@example.com"] if name.isascii() else []
             own = [group(each) for each, members in GROUPS.items() if name in members]
             text += _entry(
-                person(name), objectClass="inetOrgPerson", cn="-", sn="x", userPassword=PASSWORD, memberOf=own
+                person(name),
+                objectClass="inetOrgPerson",
+                cn="-",
+                sn="x",
+                userPassword=PASSWORD,
+                memberOf=own,
+                mail=mail,
             )
         for name, members in (GROUPS | {f"team-{number}": ["bob"] for number in range(400)}).items():
             text += _entry(group(name), objectClass="groupOfNames", member=map(person, members))

@@ -15,8 +15,11 @@ from msgspec.structs import replace
 from api.cli.main import main
 from api.iam.ldap import directory, users
 from api.iam.ldap.directory import Directory
-from cluster.config import FILE_NAME, Config, dump
+from api.minio_config.identity import ldap_settings
+from api.minio_config.variables import Variables
+from cluster.config import FILE_NAME, Config, S3Config, dump
 from cluster.errors import Refused, Unavailable
+from cluster.outside_proxy import OutboundConfig
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.operator.status.watched import watched
 from tests.api.s3.signed_client import Client
@@ -69,6 +72,40 @@ def test_only_the_right_name_and_password_sign_in(slapd, way):
         assert found.authenticate(login, PASSWORD) is None
     for password in ("", "\0", f"{PASSWORD}\0x", PASSWORD.strip()):
         assert found.authenticate("ann", password) is None
+
+
+def test_no_two_users_get_the_same_name(slapd):
+    for user_filter, login, name in (
+        ("(mail=%s)", "Ann@example.com", "ann@example.com"),
+        ("(mail=%s@example.com)", "bob", "bob@example.com"),
+        ("(|(mail=%s)(uid=%s))", "bob", "bob@example.com"),
+        ("(|(uid=%s)(mail=%s))", "bob@example.com", "bob"),
+    ):
+        assert directory_of(slapd, user_filter=user_filter).find(login).name == name
+    with pytest.raises(Refused, match="the same sn"):
+        directory_of(slapd, user_filter="(|(sn=%s)(uid=%s))").find("ann")
+    ldap = slapd.config(user_filter="(mail=%s@example.com)")
+    like_minio = Directory(Config(format=1, cluster_id="", ldap=ldap, s3=S3Config(like_minio=True)))
+    assert like_minio.find("bob").name == like_minio.find_by_dn(person("bob")).name == "bob"
+
+
+def test_minios_variables_and_its_folder_of_authorities_choose_the_protection(tmp_path, monkeypatch):
+    def find(port, *switches):
+        given = {"SERVER_ADDR": f"127.0.0.1:{port}"} | dict.fromkeys(switches, "on")
+        values = ldap_settings(Variables({f"MINIO_IDENTITY_LDAP_{name}": value for name, value in given.items()}))
+        return directory_of(slapd, ca_file="", urls=values["ldap.urls"], tls=values["ldap.tls"] or "verified").find(
+            "ann"
+        )
+
+    monkeypatch.setattr(Slapd, "TLS", 0)
+    with Slapd(tmp_path) as slapd:
+        assert find(slapd.plain_port, "SERVER_INSECURE") == find(slapd.port, "TLS_SKIP_VERIFY") is not None
+        with pytest.raises(Unavailable, match="certificate"):
+            find(slapd.plain_port, "SERVER_INSECURE", "SERVER_STARTTLS")
+        (tmp_path / "client.crt").unlink()  # it has the same subject as the server's certificate
+        (tmp_path / "client.pem").unlink()
+        monkeypatch.setattr("cluster.outside_proxy._settings", OutboundConfig(ca_folder=str(tmp_path)))
+        assert find(slapd.port)
 
 
 def test_each_fault_of_the_settings_is_named(slapd):
@@ -137,8 +174,9 @@ async def test_a_user_has_the_present_policies_of_all_groups(slapd):
 
 
 async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd, monkeypatch):
-    for name, seconds in (("RECHECK_S", 0), ("_PRINCIPAL_S", 0), ("_LOOK_UP_S", 60)):
+    for name, seconds in (("RECHECK_S", 0), ("_LOOK_UP_S", 60)):
         monkeypatch.setattr(users, name, seconds)
+    monkeypatch.setattr("api.access.keyring.CACHE_S", 0)
     monkeypatch.setattr("api.operator.status.ldap.FRESH_S", 0)
     async with watched(ldap=slapd.config()) as w:
         cluster = w.cluster

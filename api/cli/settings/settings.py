@@ -43,6 +43,8 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
         shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
     if shown.get("ldap.bind_password"):
         shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
+    for issuer in shown.get("oidc", ()):
+        issuer.update(dict.fromkeys(issuer.keys() & {"client_secret"}, "[hidden]"))
     if as_json:
         print_json(shown)
         return

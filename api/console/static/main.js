@@ -102,7 +102,7 @@ function Frame({ session, onSignOut }) {
         </ul>
       </nav>
       <div class="account">
-        <span title=${session.role ? `${session.name}, with the role ${session.role}` : (session.dn ?? `Access key ${session.access_key}`)}>${session.name}</span>
+        <span title=${session.role ? `${session.name}, with the role ${session.role}` : (session.dn ?? session.issuer ?? `Access key ${session.access_key}`)}>${session.name}</span>
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
@@ -123,7 +123,7 @@ function Console() {
     call("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
   };
   const end = (byUser) => {
-    if (session) setEnding({ byUser, role: session.role });
+    if (session) setEnding({ byUser, byIssuer: session.role ?? session.issuer });
     setSession(null);
   };
   onEnd(() => end(false));

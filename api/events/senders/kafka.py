@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import re
+import ssl
 import threading
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -13,6 +14,8 @@ from api.events.senders import Destination, Message, Sender
 from api.events.senders.broker import BrokerError, BrokerUrl, address, in_thread, invalid_url, parse_url, set_if_pending
 from cluster.errors import Refused
 from cluster.limits import BROKER_WAIT_S
+from cluster.outside_proxy import further_authorities
+from cluster.outside_tls import outside_context
 
 _FORM = "kafka://HOST[:PORT][,HOST...]/TOPIC[?sasl=SCRAM-SHA-512], or kafkas://... for TLS"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
@@ -51,7 +54,9 @@ def _settings(to: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
         mechanism = url.options.get("sasl", "PLAIN").upper()
         settings |= {"sasl.mechanism": mechanism, "sasl.username": to.user, "sasl.password": to.secret}
     if tls:
-        settings |= {"ssl.ca.pem": to.ca} if to.ca else {"ssl.ca.location": "probe"}
+        trusted = outside_context().get_ca_certs(binary_form=True) if further_authorities() else ()
+        ca = to.ca or "".join(map(ssl.DER_cert_to_PEM_cert, trusted))
+        settings |= {"ssl.ca.pem": ca} if ca else {"ssl.ca.location": "probe"}
         if to.certificate:
             settings |= {"ssl.certificate.pem": to.certificate, "ssl.key.pem": to.certificate}
     return settings

@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from functools import partial
 
+from api.access.external import is_stand_in
 from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import store_aws_policy
-from api.iam.protocol.arns import arn, check_name, check_path, new_id, parse_policy_arn
+from api.iam.protocol.arns import arn, check_name, check_path, invalid, new_id, parse_policy_arn
 from api.iam.protocol.authorization import Resource
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
@@ -85,6 +86,8 @@ async def rename(kind: EntityKind, request: IamRequest) -> None:
     name, path = request.given.get(field), request.given.get("NewPath")
     if name is not None:
         check_name(field, name, kind)
+        if is_stand_in(name) or is_stand_in(entity.name):
+            raise invalid("a name of this form stands for a user or group of LDAP or an issuer, so it cannot change")
     if path is not None:
         check_path(path)
 

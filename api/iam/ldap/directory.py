@@ -1,7 +1,7 @@
 """Finds users in an LDAP directory and checks their passwords (RFC 4511, RFC 4513). Blocking.
 
-Each call has its own connections, which always use TLS with a verified certificate. Referrals are not followed, so no
-password goes to a server that the configuration does not name.
+Each call has its own connections, which use TLS as `ldap.tls` says. Referrals are not followed, so no password goes to
+a server that the configuration does not name.
 """
 
 import re
@@ -18,6 +18,7 @@ from typing import Any
 from api.iam.ldap.tunnel import tunnel
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
+from cluster.ldap import comparable
 from cluster.outside_tls import outside_context
 from cluster.typed_files import read_secret
 
@@ -34,8 +35,9 @@ _STEP_MS = 5  # the first steps of a connection make no socket readable
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """A user's entry. `name` is spelled as the directory has it, and `groups` are DNs."""
+    """A user's entry. `login` finds it, `name` is spelled as the directory has it, and `groups` are DNs."""
 
+    login: str
     name: str
     dn: str
     groups: tuple[str, ...]
@@ -48,11 +50,25 @@ class Directory:
     def __init__(self, config: Config) -> None:
         self._ldap = config.ldap
         self._base = config.base
+        self._like_minio = config.s3.like_minio
         self._last_good = ""
 
     def find(self, login: str) -> Person | None:
         """The user who signs in with this name. Raises Refused (AccessDenied) if there are several."""
         return self._at_any_server(partial(self._find, login))
+
+    def find_by_dn(self, dn: str) -> Person | None:
+        """The user with this DN, if that user can sign in."""
+        _, values = self._at_any_server(partial(self._entry, dn, self._ldap.user_bases))
+        for value in values:
+            with suppress(Refused):
+                if (person := self.find(self._ldap.login_in(value))) and comparable(person.dn) == comparable(dn):
+                    return person
+        return None
+
+    def group_dn(self, dn: str) -> str:
+        """A group's DN as the directory spells it; empty if there is no such entry where groups are searched."""
+        return self._at_any_server(partial(self._entry, dn, self._ldap.group_bases or (dn,)))[0]
 
     def authenticate(self, login: str, password: str) -> Person | None:
         """As `find`, but None if the password is wrong."""
@@ -97,8 +113,30 @@ class Directory:
             [(dn, entry)] = found.items()
             if not (names := _texts(entry, ldap.name_attribute)):
                 raise Refused("AccessDenied", f"ldap.bind_dn cannot read the {ldap.name_attribute} of this user")
-            groups = self._groups(connection, names[0], dn) if ldap.group_filter else _texts(entry, "memberOf")
-        return Person(names[0], dn, tuple(groups), ldap.policies_of([dn, *groups]))
+            name = self._own_name(connection, login, dn, names)
+            groups = self._groups(connection, name, dn) if ldap.group_filter else _texts(entry, "memberOf")
+        return Person(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
+
+    def _own_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
+        """A name that no other user can get, by preference the typed one. Policies give folders by this name."""
+        ldap = self._ldap
+        for value in sorted(values, key=lambda one: ldap.login_in(one).casefold() != login.strip().casefold()):
+            name = ldap.login_in(value) if self._like_minio else value
+            same = "".join(filled(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
+            same += filled(ldap.user_filter, name)
+            is_typed = name.lower() == login.strip().lower()  # the search for it has found only this user
+            if is_typed or _search(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
+                return name
+        raise Refused("AccessDenied", f"another user in the directory has the same {ldap.name_attribute}")
+
+    def _entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
+        """The DN and the names of an entry below one of the bases; both empty if there is none."""
+        attribute = self._ldap.name_attribute
+        if "=" in dn and dn.isprintable() and any(comparable(dn)[-len(one) :] == one for one in map(comparable, bases)):
+            with self._searching(url) as connection:
+                for entry in connection.search(dn, _BASE, attrlist=[attribute]):
+                    return str(entry.dn), _texts(entry, attribute)
+        return "", []
 
     def _groups(self, connection: Any, name: str, dn: str) -> list[str]:
         ldap = self._ldap
@@ -138,8 +176,10 @@ class Directory:
             context = outside_context(self._ldap.ca_file and str(Path(self._base, self._ldap.ca_file)))
         except OSError as error:
             raise unavailable(f"this host cannot use its ldap.ca_file: {error}") from None
+        if self._ldap.tls == "unverified":
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         try:
-            with tunnel(url, context, SILENCE_S) as near_end:
+            with tunnel(url, None if self._ldap.tls == "off" else context, SILENCE_S) as near_end:
                 client = bonsai.LDAPClient(near_end)
                 client.set_server_chase_referrals(False)
                 client.set_raw_attributes([self._ldap.name_attribute])  # or the name 007 becomes the number 7

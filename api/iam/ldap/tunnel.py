@@ -21,21 +21,22 @@ _PIECE_BYTES = 65536  # more than a TLS record, so that no decrypted bytes stay 
 
 
 @contextmanager
-def tunnel(url: str, context: ssl.SSLContext, timeout_s: float) -> Iterator[str]:
-    """Connect to a server, and yield the URL for one plain connection that leads there. Raises OSError."""
+def tunnel(url: str, context: ssl.SSLContext | None, timeout_s: float) -> Iterator[str]:
+    """Connect to a server, and yield the URL for one plain connection that leads there. Without `context`,
+    the way to the server is plain too. Raises OSError."""
     parts = urlsplit(url)
     with socket.create_connection((parts.hostname, parts.port or _PORTS[parts.scheme]), timeout_s) as plain:
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if parts.scheme == "ldap":
+        if context and parts.scheme == "ldap":
             _start_tls(plain)
-        secure = context.wrap_socket(plain, server_hostname=parts.hostname)
-    with secure, socket.create_server(("127.0.0.1", 0)) as listener:
-        relay = threading.Thread(target=_relay, args=(listener, secure, timeout_s), daemon=True)
+        remote = context.wrap_socket(plain, server_hostname=parts.hostname) if context else plain.dup()
+    with remote, socket.create_server(("127.0.0.1", 0)) as listener:
+        relay = threading.Thread(target=_relay, args=(listener, remote, timeout_s), daemon=True)
         relay.start()
         try:
             yield f"ldap://127.0.0.1:{listener.getsockname()[1]}"
         finally:
-            for each in (listener, secure):
+            for each in (listener, remote):
                 with suppress(OSError):
                     socket.socket.shutdown(each, socket.SHUT_RDWR)  # ends the relay; TLS shutdown is not thread-safe
             relay.join()
@@ -52,11 +53,11 @@ def _start_tls(plain: socket.socket) -> None:
             raise OSError("it does not offer StartTLS")
 
 
-def _relay(listener: socket.socket, secure: ssl.SSLSocket, timeout_s: float) -> None:
+def _relay(listener: socket.socket, remote: socket.socket, timeout_s: float) -> None:
     with suppress(OSError), listener.accept()[0] as local:
         local.settimeout(timeout_s)
-        secure.setblocking(False)  # readable bytes may be a session ticket; requests are too small to block
-        poll, ways = select.poll(), {local.fileno(): (local, secure), secure.fileno(): (secure, local)}
+        remote.setblocking(False)  # readable bytes may be a session ticket; requests are too small to block
+        poll, ways = select.poll(), {local.fileno(): (local, remote), remote.fileno(): (remote, local)}
         for descriptor in ways:
             poll.register(descriptor, select.POLLIN)
         while ready := poll.poll(2000 * timeout_s):

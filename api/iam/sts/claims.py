@@ -1,6 +1,6 @@
 """The claims of a web identity before a trust policy: those from UserInfo, and why a policy refuses them. Pure.
 
-Only the console asks an issuer's UserInfo, because only there the access token is known to belong to this client. It
+For a role, only the console asks UserInfo, because only there the access token is known to belong to this client. It
 passes the claims to AssumeRoleWithWebIdentity in the parameter `USER_INFO`, sealed and bound to the ID token.
 """
 

@@ -2,9 +2,10 @@
 
 import re
 
+from api.access.external import LdapUser, WebUser
 from api.access.policies.condition_keys import Claim
 from api.access.policies.decision import decide
-from api.access.sessions import LdapUser, Session, new_credentials, seal_session
+from api.access.sessions import Session, new_credentials, seal_session
 from api.iam.protocol.arns import invalid
 from api.iam.protocol.authorization import refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
@@ -99,6 +100,7 @@ async def credentials(
     claims: tuple[Claim, ...] = (),
     attributes: Attributes = _NO_ATTRIBUTES,
     ldap: LdapUser | None = None,
+    web: WebUser | None = None,
 ) -> str:
     """The element `Credentials` with new ones, which end with the caller's access key. For the arguments see
     `Session`."""
@@ -108,7 +110,7 @@ async def credentials(
     if key is not None:
         parent, mark = request.services.keyring.mark(key.principal)
         expires_s = int(min(expires_s, key.expires_at))
-    about = (claims, attributes.tags, attributes.transitive, attributes.source_identity, ldap)
+    about = (claims, attributes.tags, attributes.transitive, attributes.source_identity, ldap, web)
     session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider, *about)
     return group(
         "Credentials",

@@ -19,7 +19,7 @@ from api.iam.sts.claims import USER_INFO, open_claims, why_not_trusted
 from api.iam.sts.credentials import DURATION_S_MIN, credentials, requested_attributes, session_name
 from api.iam.sts.session_policies import session_policies
 from api.iam.sts.web_identity import Issuers
-from api.iam.sts.without_role import assume_own_rights, names_no_role
+from api.iam.sts.without_role import assume_own_rights, names_account, names_no_role
 from api.s3.protocol.xml import element, group, optional
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
@@ -41,11 +41,12 @@ class RoleHandlers:
 
     def table(self) -> Operations:
         """The operations by action."""
-        parameters = f"{_COMMON} WebIdentityToken ProviderId {USER_INFO}"
+        parameters = f"{_COMMON} WebIdentityToken WebIdentityAccessToken ProviderId {USER_INFO}"
         web = operation(self.assume_with_web_identity, parameters, "sts", public=True)
         return {
             "AssumeRole": operation(self.assume, f"{_COMMON} ExternalId SourceIdentity Tags TransitiveTagKeys", "sts"),
             "AssumeRoleWithWebIdentity": web,
+            "AssumeRoleWithClientGrants": operation(self._assume_policies, f"{_COMMON} Token", "sts", public=True),
         }
 
     async def assume(self, request: IamRequest) -> str:
@@ -64,6 +65,8 @@ class RoleHandlers:
 
     async def assume_with_web_identity(self, request: IamRequest) -> str:
         """AssumeRoleWithWebIdentity: the token of a configured issuer stands for a signature."""
+        if self.issuers.giving_policies and not await names_account(request, self.accounts):
+            return await self._assume_policies(request)
         name = session_name("RoleSessionName", request.text("RoleSessionName"))
         identity = await self.issuers.verify(token := request.text("WebIdentityToken"), request.services.now())
         claims = identity.claims
@@ -86,6 +89,11 @@ class RoleHandlers:
         )
         kept = tuple(claim for claim in claims if claim[0] in SESSION_CLAIMS)
         return await _session(request, role, name, identity.attributes, provider, kept) + described
+
+    async def _assume_policies(self, request: IamRequest) -> str:
+        from api.iam.sts.by_policies import assume_policies  # slow to import
+
+        return await assume_policies(request, self.issuers, like_minio=self.like_minio)
 
     async def _permitted(
         self,

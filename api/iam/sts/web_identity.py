@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import trio
 
+from api.access.policies.condition_keys import Claim
 from api.outbound.http import Service
 from cluster.errors import Refused
 from cluster.log import get_logger
@@ -78,28 +79,63 @@ class Discovery(msgspec.Struct, frozen=True):
     token_endpoint: str = ""
     end_session_endpoint: str | None = None
     userinfo_endpoint: str | None = None
+    scopes_supported: tuple[str, ...] | None = None
 
 
 async def discover(get: Fetch, config: OidcConfig) -> Discovery:
     """The discovery document of an issuer. Raises as `fetch`."""
-    url = f"{config.issuer.rstrip('/')}/.well-known/openid-configuration"
+    url = config.discovery_url or f"{config.issuer.rstrip('/')}/.well-known/openid-configuration"
     found = msgspec.json.decode(await get(url, config.ca_file, config.token_file), type=Discovery)
-    if found.issuer != config.issuer:
+    if found.issuer != config.issuer and not config.discovery_url:
         raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
     return found
 
 
 def secure_url(config: OidcConfig, field: str, url: str) -> str:
-    """An address from a discovery document. Raises ValueError unless it has TLS, or is on this host like the issuer."""
+    """An address from a discovery document. Raises ValueError unless it has TLS, or is on this host like the issuer,
+    or `discovery_url` has no TLS either."""
+    if config.discovery_url.startswith("http://") and url.startswith("http://"):
+        return url
     if not (url.startswith("https://") or (config.issuer.startswith("http://") and JWKS_URL.fullmatch(url))):
         raise ValueError(f"{field} {url[:200]!r} in the discovery document does not begin with https://")
     return url
 
 
-async def _read_keys(get: Fetch, config: OidcConfig) -> bytes:
-    """The key set of an issuer. Raises as `fetch`."""
-    url = config.jwks_url or secure_url(config, "jwks_uri", (await discover(get, config)).jwks_uri)
-    return await get(url, config.ca_file, config.token_file)
+async def user_info(config: OidcConfig, found: Discovery, access_token: str, identity: "Identity") -> tuple[Claim, ...]:
+    """The claims of UserInfo that the ID token lacks (OpenID Connect Core 1.0, 5.3). Raises as `fetch`."""
+    from api.iam.sts.tokens import testable_claims  # slow to import
+
+    if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
+        return ()
+    url = secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
+    headers = {"Accept": "application/json", "Authorization": f"Bearer {access_token}"}
+    status, body = await exchange(url, config.ca_file, headers)
+    if status != 200:
+        raise ValueError(f"it answered with status {status}")
+    claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
+    if claims.get("sub") != identity.subject:
+        raise ValueError("its response is about another user")
+    if "email" in signed and signed["email"] != claims.get("email"):
+        claims.pop("email_verified", None)  # it is about another address
+    more = tuple(claim for claim in claims.items() if claim[0] not in signed)
+    if len(msgspec.json.encode(more)) > TOKEN_CHARACTERS_MAX:
+        raise ValueError(f"its claims have more than {TOKEN_CHARACTERS_MAX} bytes")
+    return more
+
+
+async def _read_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
+    """The name and the key set of an issuer. Raises as `fetch`."""
+    name, url = config.issuer, config.jwks_url
+    if not url:
+        found = await discover(get, config)
+        name, url = found.issuer, secure_url(config, "jwks_uri", found.jwks_uri)
+    return name, await get(url, config.ca_file, config.token_file)
+
+
+def is_named(config: OidcConfig, published: str, named: str) -> bool:
+    """Whether a token or a response names the issuer. An issuer with an inner address calls itself by the host that it
+    was reached at. Then only the path counts, which tells apart the tenants that share a key."""
+    return named.split("/")[3:] == published.split("/")[3:] if config.discovery_url else named == config.issuer
 
 
 class _Claims(msgspec.Struct):
@@ -109,6 +145,7 @@ class _Claims(msgspec.Struct):
 @dataclass(slots=True)
 class _Issuer:
     config: OidcConfig
+    name: str = ""
     keys: bytes | None = None
     read_at: float = -math.inf
     lock: trio.Lock = field(default_factory=trio.Lock)
@@ -118,21 +155,27 @@ class Issuers:
     """Verifies tokens by the keys of their issuers."""
 
     def __init__(self, configs: tuple[OidcConfig, ...], get: Fetch = fetch) -> None:
-        self._issuers = {config.issuer: _Issuer(config) for config in configs}
+        self._issuers = {config: _Issuer(config) for config in configs}
+        self._for_roles = {one.issuer: one for one in sorted(configs, key=lambda one: not one.gives_policies)}
+        self.giving_policies = [one for one in configs if one.gives_policies]
         self._fetch = get
 
-    async def verify(self, token: str, now: float) -> "Identity":
-        """Whom a token is about. Raises Refused (InvalidIdentityToken, ExpiredTokenException,
-        IDPCommunicationError)."""
-        issuer = self._issuers.get(named := _named_issuer(token))
-        if issuer is None:
+    async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> "Identity":
+        """Whom a token is about, by default according to the issuer that it names. Raises Refused
+        (InvalidIdentityToken, ExpiredTokenException, IDPCommunicationError)."""
+        named = _named_issuer(token)
+        if (config := config or self._for_roles.get(named)) is None:
             message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
             raise Refused("InvalidIdentityToken", message)
         from api.iam.sts.tokens import UnknownKeyError, invalid_token, verify_token  # slow to import
 
+        issuer = self._issuers[config]
         for age_s in (KEYS_S, NEW_KEYS_S):
+            keys = await self._keys(issuer, age_s)
+            if not named or not is_named(config, issuer.name, named):
+                raise invalid_token(f"it is from another issuer, {named[:200]!r}")
             try:
-                return verify_token(token, await self._keys(issuer, age_s), issuer.config, now)
+                return verify_token(token, keys, msgspec.structs.replace(config, issuer=named), now)
             except UnknownKeyError:
                 continue  # the issuer may have a new one
         raise invalid_token("its issuer has no such key")
@@ -148,9 +191,9 @@ class Issuers:
             if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):
                 issuer.read_at = now
                 try:
-                    keys = await _read_keys(self._fetch, issuer.config)
+                    name, keys = await _read_keys(self._fetch, issuer.config)
                     check_keys(keys)
-                    issuer.keys = keys
+                    issuer.name, issuer.keys = name, keys
                 except (OSError, ValueError, msgspec.DecodeError, RecursionError) as error:
                     _log.warning("oidc_keys_unavailable", issuer=issuer.config.issuer, reason=str(error))
             if issuer.keys is None:

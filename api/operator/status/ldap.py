@@ -2,8 +2,8 @@
 
 import trio
 
+from api.iam.external.rights import policy_document
 from api.iam.ldap.directory import Directory
-from api.iam.ldap.users import policy_document
 from api.operator.status.report import Report, Survey
 from cluster.errors import Unavailable
 from metaraft.protocol.model import SpaceInfo

@@ -179,6 +179,7 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
 
     The API refuses the key while it is not `active`, and from `expires_ms` on (0: the key never expires). If `policy`
     is not empty, that policy document must allow each request too. `used` is the last reported use of the key.
+    A key with `external` has the rights of that user of a directory or an issuer. The API defines the text.
     """
 
     access_key: str
@@ -190,8 +191,9 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
     description: str = ""
     policy: str = ""
     used: KeyUse | None = None
+    external: str = ""
 
-    added: ClassVar = {"active": 2, "expires_ms": 2, "description": 2, "policy": 2, "used": 2}
+    added: ClassVar = {"active": 2, "expires_ms": 2, "description": 2, "policy": 2, "used": 2, "external": 5}
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):

@@ -41,6 +41,7 @@ KEYS_CHANGED_MAX = 1000
 """The most keys whose last use or encryption one command may change."""
 
 _USE_TEXT_CHARACTERS_MAX = 64
+_EXTERNAL_CHARACTERS_MAX = 8192
 
 
 def invalid_key(key: AccessKey, level: int) -> str | None:
@@ -53,8 +54,10 @@ def invalid_key(key: AccessKey, level: int) -> str | None:
 
 
 def _invalid_additions(key: AccessKey, level: int) -> str | None:
-    return invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX) or invalid_policy(
-        key.policy, level
+    return (
+        invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX)
+        or invalid_policy(key.policy, level)
+        or invalid_text("an external user", key.external, _EXTERNAL_CHARACTERS_MAX)
     )
 
 

@@ -30,14 +30,14 @@ async def cluster_with(issuer, apis=1, **more):
         yield cluster
 
 
-async def come_back(person, issuer):
+async def come_back(person, issuer, name=""):
     """What the page sends after the visit to the issuer."""
-    begun = await person.call("POST", "/issuers/begin", {"issuer": issuer.url, "page": PAGE})
+    begun = await person.call("POST", "/issuers/begin", {"issuer": name or issuer.url, "page": PAGE})
     assert begun.status == 200, begun.body
     return {"attempt": begun.json["attempt"], **issuer.authorize(begun.json["url"])}
 
 
-async def sign_in(person, issuer, **changes):
-    answer = await person.call("POST", "/issuers/finish", await come_back(person, issuer) | changes)
+async def sign_in(person, issuer, name="", **changes):
+    answer = await person.call("POST", "/issuers/finish", await come_back(person, issuer, name) | changes)
     person.cookie = answer.headers.get("set-cookie", "").partition(";")[0]
     return answer

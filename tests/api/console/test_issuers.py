@@ -178,7 +178,7 @@ async def test_a_response_or_token_for_something_else_is_refused(issuer, monkeyp
             ({"nonce": "old"}, "nonce"),
             ({"aud": "other"}, "for the client 'files'"),
             ({"aud": ["files", "other"], "azp": "other"}, "for the client 'files'"),
-            ({"iss": "https://other.example"}, "not configured"),
+            ({"iss": "https://other.example"}, "another issuer"),
             ({"exp": 1}, "compare the clocks"),
         ):
             issuer.claims = claims | change

@@ -5,8 +5,8 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from api.access.external import LdapUser
 from api.access.policies.minio import from_minio
-from api.access.sessions import LdapUser
 from api.cli.main import main
 from api.iam.ldap import users
 from api.iam.ldap.directory import Directory, filled, unavailable
@@ -31,6 +31,7 @@ LDAP = LdapConfig(
     [
         {"urls": ("ldap.example.com:636",)},
         {"user_bases": ()},
+        {"tls": "off"},
         {"user_filter": "(uid=%s*)"},
         {"bind_password": ""},
         {"bind_password_file": "too"},
@@ -102,8 +103,8 @@ async def test_a_recheck_that_gets_no_thread_stays_due(monkeypatch):
     ldap._look_ups.total_tokens = 1
     monkeypatch.setattr(users, "_LOOK_UP_S", 0.05)
     ldap._look_ups.acquire_on_behalf_of_nowait("another")
-    assert await ldap._present_policies(ann, 0) == ("all",)
+    assert not (await ldap._present(ann, 0)).has_answered
     ldap._look_ups.release_on_behalf_of("another")
     monkeypatch.setattr(users, "_LOOK_UP_S", 600)
     for _ in range(2):
-        assert (await ldap._present_policies(ann, 0), asked) == ((), ["ann"])
+        assert ((await ldap._present(ann, 0)).has_answered, asked) == (True, ["ann"])

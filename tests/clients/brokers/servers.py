@@ -12,10 +12,11 @@ from pathlib import Path
 import nats
 import pika
 import pytest
+import trio
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from api.events.senders import Destination
+from api.events.senders import KINDS, Destination, Message, load
 from api.outbound.tls import tls_context
 from cluster.ports import free_ports
 from tests.clients.environments import debian, jars, program
@@ -32,6 +33,17 @@ def certificate(folder, name):
     subprocess.run([program("openssl"), *line, *files], check=True, capture_output=True)
     (folder / f"{name}.pem").write_text((folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text())
     return (folder / f"{name}.crt").read_text()
+
+
+def send(destination, *bodies):
+    async def run():
+        kind = load(KINDS[destination.url.partition(":")[0]])
+        kind.check(destination)
+        async with kind.connect(destination) as sender:
+            for body in bodies:
+                await sender.send(Message(body.hex(), "bucket/kéy", body))
+
+    trio.run(run)
 
 
 class Server:

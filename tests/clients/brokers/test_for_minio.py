@@ -11,8 +11,7 @@ from api.minio_config.targets import given_targets
 from api.minio_config.variables import Variables
 from cluster.errors import Unavailable
 from tests.api.events.notifications.site import configuration, rule, running_site
-from tests.clients.brokers.servers import PASSWORD, USER, Nats, Server
-from tests.clients.brokers.test_senders import send
+from tests.clients.brokers.servers import PASSWORD, USER, Nats, Server, send
 from tests.clients.environments import debian, program
 from tests.polling import until
 

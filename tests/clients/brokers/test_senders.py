@@ -9,24 +9,13 @@ from functools import partial
 import pytest
 import trio
 
-from api.events.senders import KINDS, Destination, Message, load
+from api.events.senders import Destination
 from cluster import outside_proxy
 from cluster.errors import Unavailable
 from cluster.ports import free_ports
-from tests.clients.brokers.servers import Kafka, Nats, RabbitMq, certificate
+from tests.clients.brokers.servers import Kafka, Nats, RabbitMq, certificate, send
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
-
-
-def send(destination, *bodies):
-    async def run():
-        kind = load(KINDS[destination.url.partition(":")[0]])
-        kind.check(destination)
-        async with kind.connect(destination) as sender:
-            for body in bodies:
-                await sender.send(Message(body.hex(), "bucket/kéy", body))
-
-    trio.run(run)
 
 
 def test_messages_of_one_key_arrive_in_order(broker):

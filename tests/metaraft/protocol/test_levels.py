@@ -326,6 +326,7 @@ FIELDS_OF_4 = {
 }
 
 FIELDS_OF_5 = {
+    "AccessKey": ["external"],
     "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
     "PutObject": ["original"],
     "DeleteObject": ["original"],
@@ -467,6 +468,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
         command = drawn(AnyCommand, draw)
         level = 4 if uses(FIELDS_OF_4, command) else 3 if is_of_level_3(command) else level_in_bb3c8c7(command)
         level = 5 if uses(FIELDS_OF_5, command) else level
+        level = 5 if isinstance(command, SetTarget) and command.target.kind == "redis" else level
         assert version_needed(command) == (1 if command == Resume() else level), command
 
 

@@ -217,7 +217,7 @@ class Folder:
         """Close the keys and the data to other users. Returns the names of the keys that stay open."""
         look = self._look
         names = [*filter(_SECRET.fullmatch, (*look.files, COPY_FILE))]
-        names += [FILE_NAME] * bool(look.config and look.config.ldap.bind_password)
+        names += [FILE_NAME] * bool(look.config and look.config.has_secrets)
         for name in (RUN_NAME, "audit", *look.nodes):
             _close(self.path / name, 0o077)
         _close(self.path / FILE_NAME, 0o022)

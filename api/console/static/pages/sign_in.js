@@ -30,8 +30,8 @@ async function finish() {
 }
 
 // What became of the last session.
-function Ended({ ending: { byUser, role } }) {
-  const { label, sign_out_url } = (role && JSON.parse(localStorage.getItem(ISSUER))) || {};
+function Ended({ ending: { byUser, byIssuer } }) {
+  const { label, sign_out_url } = (byIssuer && JSON.parse(localStorage.getItem(ISSUER))) || {};
   if (!byUser) return html`<p class="soft" role="status">Your session has ended. Sign in again.</p>`;
   return html`
     <p class="soft" role="status">You are signed out.${label && ` You are still signed in at ${label}.`}

@@ -102,4 +102,4 @@ const OfRoot = ({ session }) => html`
   </section>
 `;
 
-export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role || session.dn ? Temporary : OfUser} session=${session} /></main>`;
+export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role || session.dn || session.issuer ? Temporary : OfUser} session=${session} /></main>`;

@@ -1,0 +1,72 @@
+"""The users of an issuer that gives policies instead of a role: by `oidc.policies`, or by a claim of the token."""
+
+from collections.abc import Iterable
+
+import msgspec
+
+from api.access.external import WebUser, stand_in_name
+from api.access.policies.condition_keys import Claim
+from api.iam.entities.aws_policies import OF_MINIO
+from api.iam.external.rights import Rights
+from cluster.errors import Refused
+from cluster.oidc import OidcConfig
+
+_KEPT_CLAIMS = """
+    aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname phone_number
+    picture preferred_username profile scope sub upn website
+"""
+"""The claims that policies see as `jwt:CLAIM`."""
+
+_USUAL_BYTES_MAX = 1200
+"""Of more claims, a session keeps only those that its policies use, so that it fits into a cookie (chosen)."""
+
+_USER_BYTES_MAX = 4096
+"""Each request carries the user in its session token (chosen)."""
+
+
+def web_user(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
+    """The user with these verified claims. An empty claim is left out, because it would match as a prefix of all."""
+    kept = {name: value for name, value in claims if value and name in _KEPT_CLAIMS.split()}
+    name = str(kept.get("email") or kept.get("preferred_username") or kept["sub"])[:128]
+    return WebUser(str(kept["iss"]), str(kept["aud"]), str(kept["sub"]), name, tuple(policies), tuple(kept.items()))
+
+
+async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+    """The user for a new session. Raises Refused (AccessDenied), Unavailable."""
+    user = web_user(claims, await _claimed_policies(rights, config.policy_claim, claims) if config.policy_claim else ())
+    await add_rights(rights, user, [config])
+    if len(msgspec.json.encode(user.claims)) > _USUAL_BYTES_MAX:
+        used = set[str]().union(*(one.policy.condition_keys for one in rights.policies))
+        dropped = tuple(name for name, value in user.claims if len(str(value)) > 100 and f"jwt:{name}" not in used)
+        kept = tuple(claim for claim in user.claims if claim[0] not in dropped)
+        user = msgspec.structs.replace(user, claims=kept, dropped=dropped)
+    if len(msgspec.json.encode(user)) > _USER_BYTES_MAX:
+        raise Refused(
+            "AccessDenied", f"your policies' names and the claims that they use exceed {_USER_BYTES_MAX} bytes"
+        )
+    return user
+
+
+async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
+    """Raises Refused (InvalidCredentials, AccessDenied), Unavailable."""
+    config = next((one for one in issuers if one.gives_policies and user.audience in one.audiences), None)
+    if config is None or not (config.discovery_url or config.issuer == user.issuer):
+        raise Refused("InvalidCredentials", f"the issuer of {user.name} is not configured")
+    await rights.add_named(config.policies, "oidc.policies")
+    if config.policy_claim:
+        await rights.add_named(user.policies, f"the claim {config.policy_claim}", required=False)
+    await rights.add_entity("user", stand_in_name(user))
+    rights.facts |= {f"jwt:{name}": value for name, value in user.claims}
+    rights.unknown |= {f"jwt:{name}" for name in user.dropped}
+
+
+async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...]) -> list[str]:
+    """The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies do not
+    count: a company's group AdministratorAccess is meant for AWS."""
+    value = dict(claims).get(claim.lower(), "")
+    text = value if isinstance(value, str) else ",".join(value)
+    known = {name.strip() for name in text.split(",")} & {*await rights.names_of("policy"), *OF_MINIO}
+    if not known:
+        found = f"names no policy of this cluster: {text[:500]!r}" if text else "is missing"
+        raise Refused("AccessDenied", f"the token's claim {claim} {found}")
+    return sorted(known)
