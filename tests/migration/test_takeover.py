@@ -191,7 +191,7 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled):
     shutil.rmtree(inner / "chunk-1/mirrors")
     for name in ("cluster.toml", "cluster.copy"):
         (inner / name).unlink()
-    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan").stderr
+    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan").stdout
 
 
 def test_a_stored_target_gets_the_events_of_new_objects_and_none_of_the_copies(tmp_path, request):
