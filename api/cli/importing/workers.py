@@ -25,7 +25,7 @@ class Workers:
     ) -> None:
         """At most `large_count` of the threads, if that is given, run large jobs at the same time."""
         self._large = threading.Semaphore(large_count or count)
-        self._jobs: queue.Queue[Job | None] = queue.Queue(count * _WAITING_PER_THREAD)
+        self._jobs: queue.Queue[Job | None] = queue.Queue(max(count, (large_count or count) * _WAITING_PER_THREAD))
         self._error: Exception | None = None
         self._count = count
         for _ in range(count):
