@@ -311,6 +311,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     siblings = Siblings(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
     )
+    router.admin.siblings = siblings
     metrics = Metrics(config, name, status, siblings)
     links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None), config.cluster_id)
     blueprints = [

@@ -61,7 +61,7 @@ class Router:
         self.native = native
         self.s3 = s3
         self.iam = iam
-        self._admin = admin
+        self.admin = admin
         self._website = website
         self._domains = domains
 
@@ -103,8 +103,8 @@ class Router:
             return self.iam
         if path == TRANSACTIONS and not self._names_bucket(headers):
             return self.native
-        if path[:7] == b"/minio/" and self._admin.serves(path, headers, names_bucket=self._names_bucket(headers)):
-            return self._admin
+        if path[:7] == b"/minio/" and self.admin.serves(path, headers, names_bucket=self._names_bucket(headers)):
+            return self.admin
         if signed or self._names_bucket(headers):
             return self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()

@@ -202,10 +202,12 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Settings of `GET /metrics`. The token in `token_file` allows reading the metrics and nothing else; the file may
-    be missing. `buckets` lists the buckets whose size is reported by name."""
+    be missing. `buckets` lists the buckets whose size is reported by name. With `public`, MinIO's paths for metrics
+    need no token."""
 
     token_file: str = "metrics.token"  # noqa: S105 - a path
     buckets: tuple[str, ...] = ()
+    public: bool = False
 
 
 class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

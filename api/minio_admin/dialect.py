@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from copy import replace
 from functools import cached_property
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
 import msgspec
@@ -25,6 +26,7 @@ from api.minio_admin.actions import call_facts
 from api.minio_admin.encryption import Cipher
 from api.minio_admin.request import AdminRequest, Components, Route, Routes
 from api.native.bodies import read_whole
+from api.operator.metrics.siblings import Siblings
 from api.s3.auth.authentication import match_key
 from api.s3.auth.claims import ClaimV4
 from api.s3.auth.signature import parse, verify
@@ -32,8 +34,12 @@ from api.s3.auth.signed_body import open_body
 from api.s3.protocol.errors import STATUS, s3_code
 from cluster.errors import Refused, TrilithError, suppress_refused
 
+if TYPE_CHECKING:
+    from api.minio_admin.scrapes import Scrapes
+
 _PATHS = (b"/minio/admin/", b"/minio/kms/")
 _CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
+_METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
 _EMPTY_REGION = "//s3/aws4_request"
 _JSON = ("content-type", "application/json")
 
@@ -65,6 +71,7 @@ _COMMANDS = {
     "kms": "kms",
     "idp": "settings",
     "config": "settings",
+    "log": "logs",
     "heal": "check",
     "trace": "trace",
     "tier": "class",
@@ -81,19 +88,28 @@ _COMMANDS = {
 class AdminDialect:
     """Handles the calls. Its methods never raise a TrilithError."""
 
+    siblings: Siblings
+    """Set with the operator port, whose metrics it has too."""
+
     def __init__(self, parts: Components, buffers: BufferPool) -> None:
         self._parts = parts
         self._cipher = Cipher(buffers)
 
     def serves(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
         """Whether a request is meant for this API. `names_bucket`: its host is a bucket's."""
-        if self._parts.iam.gate.like_minio and _CALL.match(path) and not names_bucket:
+        config, credentials = self._parts.config, headers.get("authorization", "")
+        if _METRICS.match(path) and not names_bucket:
+            is_open = config.s3.like_minio or config.metrics.public
+            return credentials.lower().startswith("bearer ") or (is_open and not credentials.startswith("AWS"))
+        if config.s3.like_minio and _CALL.match(path) and not names_bucket:
             return True
-        return path.startswith(_PATHS) and _EMPTY_REGION in headers.get("authorization", "")
+        return path.startswith(_PATHS) and _EMPTY_REGION in credentials
 
     async def handle(self, request: Request) -> Response:
         """The response to a request, also for an error."""
         try:
+            if _METRICS.match(request.path) and request.method in ("GET", "HEAD"):
+                return await self._scrapes.handle(request)
             return await self._dispatch(request)
         except TrilithError as error:
             return self.error(error, request.request_id, request.method, request.path)
@@ -104,6 +120,12 @@ class AdminDialect:
         message = _MESSAGES.get(code, error.message)
         body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
         return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
+
+    @cached_property
+    def _scrapes(self) -> "Scrapes":
+        from api.minio_admin.scrapes import Scrapes
+
+        return Scrapes(self._parts, self.siblings)
 
     @cached_property
     def _routes(self) -> Routes:

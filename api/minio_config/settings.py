@@ -60,10 +60,15 @@ def _console(variables: Variables) -> dict[str, Any]:
     return {"timings.console_session_s": sum(spans)}
 
 
+def _metrics(variables: Variables) -> dict[str, Any]:
+    return {"metrics.public": variables.text("PROMETHEUS_AUTH_TYPE").lower() == "public"}
+
+
 _SUBJECTS: tuple[Callable[[Variables], dict[str, Any]], ...] = (
     _s3,
     _audit,
     _console,
+    _metrics,
     ldap_settings,
     openid_settings,
 )

@@ -45,7 +45,6 @@ class Prometheus:
 def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
     """Prometheus with the printed scrape configuration and alert rules. It listens on loopback. A second job, `root`,
     uses the root key. Alerts fire at once, without the `for` of their rules."""
-    [port] = free_ports(1)
     scrape = cluster.command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
     (folder / "alerts.yaml").write_text(re.sub(r" +for: \w+\n", "", cluster.command("metrics", "alerts").stdout))
     # The interval is also the timeout, and without a leader a scrape takes five seconds.
@@ -56,7 +55,15 @@ def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
         "basic_auth": {"username": key.access_key, "password": key.secret_key},
         "static_configs": [{"targets": [key.endpoint.removeprefix("http://")]}],
     }
-    (folder / "prometheus.yaml").write_text(f"{every}{scrape}  - {json.dumps(job)}\n")
+    with running(f"{every}{scrape}  - {json.dumps(job)}\n", folder) as server:
+        yield server
+
+
+@contextmanager
+def running(configuration: str, folder: Path) -> Iterator[Prometheus]:
+    """Prometheus with any configuration, on loopback."""
+    [port] = free_ports(1)
+    (folder / "prometheus.yaml").write_text(configuration)
     line = (
         program("prometheus"),
         f"--config.file={folder / 'prometheus.yaml'}",

@@ -1,7 +1,7 @@
 """Reads all that clients can see of a store, and compares two readings. A reading changes nothing, and is valid JSON.
 
 What docs/migration.md lists as a difference is left out: the checksum that Trilith adds, the milliseconds in a
-listing of objects, the dates of buckets, and signed requests to a public bucket.
+listing of objects, the dates of buckets, signed requests to a public bucket, and the text of a policy with a Deny.
 """
 
 import hashlib
@@ -32,6 +32,11 @@ def read_facts(store, keys):
     facts = {"buckets": buckets, HIDDEN: _content(store.send("GET", HIDDEN))}
     for bucket in buckets:
         facts |= _settings(store, bucket) | _objects(store, bucket)
+    for name in ("most", "odd"):
+        found = store.send("GET", "/minio/admin/v3/info-canned-policy", {"name": name})
+        facts[f"policy {name}"] = sorted(re.findall(r'"([^"]+)"', found.body.decode())) if _exists(found) else None
+    group = store.send("GET", "/minio/admin/v3/group", {"group": "off"})
+    facts["group"] = _exists(group) and group.json["status"]
     for name, key in (keys | {"anonymous": None}).items():
         facts |= {f"{name} may {what}": may for what, may in _rights(store._replace(key=key), buckets)}
     return facts
@@ -49,7 +54,7 @@ def _settings(store, bucket):
         facts[f"/{bucket}?{name}"] = _leaves(response.tree) if _exists(response) else []
     policy = store.send("GET", f"/{bucket}", {"policy": ""})
     quota = store.send("GET", "/minio/admin/v3/get-bucket-quota", {"bucket": bucket})
-    facts[f"/{bucket}?policy"] = _exists(policy) and policy.json
+    facts[f"/{bucket}?policy"] = _exists(policy) and (b"Deny" in policy.body or policy.json)
     facts[f"/{bucket}?quota"] = _exists(quota) and (quota.json.get("size") or quota.json["quota"])
     return facts
 
@@ -112,7 +117,7 @@ def _rights(store, buckets):
         assert response.status < 500, response
         return response.status not in (401, 403)
 
-    for path in (*_TRIED, *["/public/page", "/public/absent"] * (store.key is None)):
+    for path in (*_TRIED, "/guarded/open", "/guarded/closed", *["/public/page", "/public/absent"] * (store.key is None)):
         if (bucket := path.split("/")[1]) in buckets:
             yield f"read {path}", may("GET", path)
             yield f"list {bucket}", may("GET", f"/{bucket}", {"list-type": "2"})

@@ -90,6 +90,12 @@ def _settings(store):
     put(store, "/public/page", b"for everybody")
     policy = _policy(_rule("Allow", "GetObject", "public/*") | {"Principal": {"AWS": ["*"]}})
     store.must("PUT", "/public", {"policy": ""}, json.dumps(policy))
+    put(store, "/guarded")
+    for key in ("open", "closed"):
+        put(store, f"/guarded/{key}", key)
+    rules = _rule("Allow", "GetObject", "guarded/*"), _rule("Deny", "GetObject", "guarded/closed")
+    policy = _policy(*(one | {"Principal": {"AWS": ["*"]}} for one in rules))
+    store.must("PUT", "/guarded", {"policy": ""}, json.dumps(policy))
     configure(store, "plain", "tagging", "Tagging", "<TagSet><Tag><Key>team</Key><Value>shop</Value></Tag></TagSet>")
     rule = "<ID>logs</ID><Status>Enabled</Status><Filter><Prefix>log</Prefix></Filter>"
     rule += "<Expiration><Days>30000</Days></Expiration>"
@@ -174,17 +180,23 @@ def _users(store):
     policies = {
         "most": _policy(_rule("Allow", "*", "plain/*", "versions/*"), _rule("Deny", "GetObject", "plain/sizes/*")),
         "home": _policy(_rule("Allow", "GetObject", "plain/home/${aws:username}/*")),
+        "odd": _policy(
+            _rule("Allow", "*", "*ked/*", "plain/${jwt:sub}/*"), {"Effect": "Allow", "Action": ["admin:ListGroups"]}
+        ),
     }
     for name, policy in policies.items():
         admin(store, "add-canned-policy", {"name": name}, policy)
-    users = {"app": "readwrite", "ann": "home", "viewer": "readonly", "boss": "consoleAdmin", "left": "readwrite"}
-    keys = {name: (name, f"secret-of-{name}") for name in (*users, "member")}
+    users = {"app": "readwrite", "ann": "home,odd", "viewer": "readonly", "boss": "consoleAdmin", "left": "readwrite"}
+    keys = {name: (name, f"secret-of-{name}") for name in (*users, "member", "paused")}
     for name, secret in keys.values():
         admin(store, "add-user", {"accessKey": name}, {"secretKey": secret, "status": "enabled"}, sealed=True)
     for name, policy in users.items():
         attach(policy, name)
     admin(store, "update-group-members", None, {"group": "team", "members": ["member"], "isRemove": False})
     attach("most", "team", "true")
+    admin(store, "update-group-members", None, {"group": "off", "members": ["paused"], "isRemove": False})
+    attach("most", "off", "true")
+    admin(store, "set-group-status", {"group": "off", "status": "disabled"})
     admin(store, "set-user-status", {"accessKey": "left", "status": "disabled"})
     keys["key of a member"] = service_account(keys["member"])
     keys["limited key"] = service_account(keys["app"], policy=_policy(_rule("Allow", "GetObject", "plain/a*")))

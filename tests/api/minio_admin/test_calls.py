@@ -98,7 +98,7 @@ async def test_every_call_needs_a_right_and_a_refusal_is_audited(monkeypatch):
         await add_ann_and_bob(cluster)
         for caller, name in ((app, "app"), (app, "key"), (Admin(cluster, "ANNKEY", ANN_SECRET), "app")):
             query = dict.fromkeys(("accessKey", "name", "group", "userOrGroup", "bucket"), name)
-            for route in cluster.apps.router._admin._routes.keys() - {"GET accountinfo"}:
+            for route in cluster.apps.router.admin._routes.keys() - {"GET accountinfo"}:
                 body = {"secretKey": PASSWORD, "group": name, "policies": [name], **json.loads(document("s3:*"))}
                 await caller(route, body, 403, status="enabled", isGroup="true", **query)
                 assert str(notes[-1].decision).startswith("denied"), route
@@ -185,7 +185,7 @@ async def test_a_policy_reads_back_as_given_and_is_translated_below_level_5():
 async def test_an_action_of_minio_decides_its_own_calls_and_no_others():
     async with running_cluster() as cluster:
         root = Admin(cluster)
-        routes = cluster.apps.router._admin._routes
+        routes = cluster.apps.router.admin._routes
         assert [one for one in routes if not call_facts(one.split()[1], {})[CALL]] == ["GET accountinfo"]
         await root("PUT add-canned-policy", minio_policy("admin:*", "admin:DeleteUser admin:ServerInfo"), name="most")
         await root("PUT add-canned-policy", minio_policy("admin:CreateServiceAccount admin:EnableUser"), name="few")
