@@ -18,6 +18,7 @@ pytestmark = pytest.mark.clients
 HERE = Path(__file__).parent
 COMMANDS = {
     "python": lambda: [environment("minio"), HERE / "sdk.py"],
+    "admin": lambda: [environment("minio"), HERE / "admin.py"],
     "go": lambda: [go_program(HERE / "go")],
     "javascript": lambda: [program("node"), HERE / "sdk.cjs", node_modules("minio_js")],
 }
