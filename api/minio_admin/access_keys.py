@@ -13,6 +13,7 @@ import msgspec
 
 from api.access.new_policies import parse_new
 from api.access.policies.minio import ADMINISTRATOR, OF_ROOT, as_given, from_minio, merged_policy
+from api.access.rights import DISABLING_POLICY
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.iam.entities.access_keys import add_key, change_key, delete_access_key
 from api.iam.entities.identity_policies import attach
@@ -59,7 +60,7 @@ async def new_key(admin: AdminRequest, user: str, chosen: Credentials) -> Access
     """The row of a key that the client has chosen. Raises Refused (InvalidArgument, AccessDenied, KeyExists)."""
     sealed = _seal(admin, chosen)
     await admin.iam("CreateAccessKey").authorize(admin.entity("user", user))
-    if chosen.access_key == admin.root or await find_key(admin, chosen.access_key):
+    if chosen.access_key in (admin.root, admin.root_key) or await find_key(admin, chosen.access_key):
         raise Refused("KeyExists", f"the access key {chosen.access_key!r} is already taken")
     return AccessKey(chosen.access_key, user, sealed)
 
@@ -75,7 +76,7 @@ async def _add(admin: AdminRequest) -> object:
     new, generated = admin.json(_NewKey), random_credentials()
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
     parent = new.target_user or _own_name(admin)
-    user = chosen.access_key if parent == admin.root else parent
+    user = chosen.access_key if parent == admin.root_key else parent
     expires_ms = _expiry_ms(admin, new.expiration) or 0
     _note_duration(admin, expires_ms)
     key = msgspec.structs.replace(
@@ -83,9 +84,9 @@ async def _add(admin: AdminRequest) -> object:
         active=new.status not in ("off", "disabled"),
         expires_ms=expires_ms,
         description=_description(new.name, new.description),
-        policy=await _policy(admin, new.policy) or "",
+        policy=await _policy(admin, new.policy, if_bare=DISABLING_POLICY) or "",
     )
-    if parent == admin.root:
+    if parent == admin.root_key:
         found = await admin.find("user", user)
         is_left_over = found is not None and found.entity.path == OF_ROOT  # by a call that failed
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
@@ -143,7 +144,7 @@ async def _list_many(admin: AdminRequest) -> object:
         raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
     if admin.query.get("all") == ["true"]:
         await admin.require_for_all("ListUsers")
-        parents = [admin.root, *(user.name for user in await admin.entities("user") if user.path != OF_ROOT)]
+        parents = [admin.root_key, *(user.name for user in await admin.entities("user") if user.path != OF_ROOT)]
     else:
         parents = admin.query.get("users") or [_own_name(admin)]
     keys = {parent: await _keys_of(admin, parent) for parent in dict.fromkeys(parents)}
@@ -152,7 +153,7 @@ async def _list_many(admin: AdminRequest) -> object:
 
 
 async def _keys_of(admin: AdminRequest, parent: str) -> list[dict[str, object]]:
-    if parent == admin.root:
+    if parent == admin.root_key:
         await admin.require_for_all("ListAccessKeys")
         names = [user.name for user in await admin.entities("user") if user.path == OF_ROOT]
     else:
@@ -179,14 +180,14 @@ def _is_service_account(admin: AdminRequest, found: IdentityFound) -> bool:
 
 
 def _parent(admin: AdminRequest, user: User) -> str:
-    return admin.root if user.path == OF_ROOT else user.name
+    return admin.root_key if user.path == OF_ROOT else user.name
 
 
 def _own_name(admin: AdminRequest) -> str:
     """The user of MinIO that the caller stands for; empty for a role."""
     caller = admin.call.principal.caller
     is_root = caller.kind == "root" or f":user{OF_ROOT}" in caller.arn
-    return admin.root if is_root else str(caller.facts.get("aws:username", ""))
+    return admin.root_key if is_root else str(caller.facts.get("aws:username", ""))
 
 
 def _described(admin: AdminRequest, found: IdentityFound) -> dict[str, object]:
@@ -234,12 +235,15 @@ def _note_duration(admin: AdminRequest, expires_ms: int) -> None:
     admin.facts = {**admin.facts, "svc:durationseconds": str(seconds)}
 
 
-async def _policy(admin: AdminRequest, document: dict[str, Any] | None) -> str | None:
-    """With an empty document, a key has all rights of its user."""
+async def _policy(admin: AdminRequest, document: dict[str, Any] | None, if_bare: str | None = None) -> str | None:
+    """With an empty document, a key has all rights of its user. `if_bare` is the result for a document with a
+    version and no statements: in MinIO it gives a new key no rights, and does not change an existing key."""
     if document is None:
         return None
     if not any(document.values()):
         return ""
+    if {name for name, value in document.items() if value} == {"Version"}:
+        return if_bare
     return (await parse_new(admin.parts.iam.meta, from_minio(msgspec.json.encode(document)), "identity")).text
 
 

@@ -117,7 +117,12 @@ def _rights(store, buckets):
         assert response.status < 500, response
         return response.status not in (401, 403)
 
-    for path in (*_TRIED, "/guarded/open", "/guarded/closed", *["/public/page", "/public/absent"] * (store.key is None)):
+    for path in (
+        *_TRIED,
+        "/guarded/open",
+        "/guarded/closed",
+        *["/public/page", "/public/absent"] * (store.key is None),
+    ):
         if (bucket := path.split("/")[1]) in buckets:
             yield f"read {path}", may("GET", path)
             yield f"list {bucket}", may("GET", f"/{bucket}", {"list-type": "2"})
