@@ -23,7 +23,7 @@ from api.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import DIALECT
 
-_ELEMENTS = ("Version", "Id", "Statement", DIALECT)
+_ELEMENTS = ("Version", "Id", "Statement")
 _VERSIONS = ("2012-10-17", "2008-10-17")
 
 
@@ -115,7 +115,8 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
     """
     try:
         text = decode(document if isinstance(document, bytes) else document.encode(errors="replace"))
-        policy = members(read(text), "the policy", _ELEMENTS)
+        policy = members(read(text), "the policy")
+        members(policy, "the policy", (*_ELEMENTS, DIALECT) if DIALECT in policy else _ELEMENTS)
         version = policy.get("Version", "2008-10-17")
         if version not in _VERSIONS:
             raise PolicyFault(f"Version: {shown(version)} is neither {' nor '.join(_VERSIONS)}")
