@@ -120,15 +120,33 @@ def _serve(directory: str) -> None:
         shutil.rmtree(directory, ignore_errors=True)
 
 
+def _serve_tests() -> None:
+    """Run the server of the pytest plugin."""
+    import gc
+
+    gc.disable()  # imports leave little garbage
+    _put_on_path()
+    from chaos.harness.lazy_dataclasses import compile_methods_lazily
+
+    compile_methods_lazily()
+    from chaos.harness.empty_stores import main as serve
+
+    serve(like_minio=sys.argv[1] == "minio")
+
+
 def main() -> None:
     """Run the `trilith` command."""
     _command()()
 
 
-def _command() -> Callable[..., object]:
-    """Import the command. Our packages come first on its path, and on the path of the processes that it starts."""
+def _put_on_path() -> None:
+    """Put our packages first on the path of this process, and of the processes that it starts."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
+
+
+def _command() -> Callable[..., object]:
+    _put_on_path()
     from api.cli.main import main as command
 
     return command

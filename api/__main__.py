@@ -12,9 +12,16 @@ import trio
 from cluster import UnusedModule, import_lazily, import_with
 from cluster.memory import memory_budget
 
-# Quart and Hypercorn import 5 MiB for HTTP/2, templates, test clients and their own commands. None of these is used.
+# Quart and Hypercorn import 5 MiB for HTTP/2, websockets, templates, test clients and their commands, all unused.
 _LAZY = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
-_UNUSED = ("jinja2", "http.cookiejar", "click.testing", "importlib.metadata", "logging.config")
+_UNUSED = (
+    "jinja2",
+    "http.cookiejar",
+    "click.testing",
+    "importlib.metadata",
+    "logging.config",
+    "hypercorn.protocol.ws_stream",
+)
 import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio")
 
 # ruff: noqa: E402 - these imports need Quart

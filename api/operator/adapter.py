@@ -14,12 +14,12 @@ from urllib.parse import unquote
 import msgspec
 import quart
 from quart.json.provider import JSONProvider
-from quart.routing import QuartRule
+from quart.routing import QuartMap, QuartRule
 from quart.wrappers.base import BaseRequestWebsocket
 from quart_trio import QuartTrio
 from quart_trio.wrappers import TrioRequest, TrioResponse
 from werkzeug.datastructures import Headers
-from werkzeug.routing import BaseConverter, MapAdapter
+from werkzeug.routing import BaseConverter, MapAdapter, RuleFactory
 
 from api.access.authority import Authority
 from api.access.call import Call
@@ -102,6 +102,23 @@ class _ExactRule(QuartRule):
         self.methods = None if "*" in methods else methods  # Werkzeug would add HEAD to GET
 
 
+class LazyMap(QuartMap):
+    """Compiles its routes at their first use. Each takes half a millisecond, and many processes use none."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._waiting: list[RuleFactory] = []
+
+    def add(self, rulefactory: RuleFactory) -> None:
+        self._waiting.append(rulefactory)
+
+    def update(self) -> None:
+        """Werkzeug calls this before it matches or lists the routes."""
+        while self._waiting:
+            super().add(self._waiting.pop(0))
+        super().update()
+
+
 class _Name(BaseConverter):
     """`<name:x>` is one segment, which may be empty. Names are ASCII, so one that is not UTF-8 is simply not found."""
 
@@ -135,6 +152,7 @@ class AdaptedQuart(QuartTrio):
 
     json_provider_class = _Json
     response_class = OperatorResponse
+    url_map_class = LazyMap
     url_rule_class = _ExactRule  # type: ignore[assignment]  # it takes the same keywords
     handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's drops the Cancelled of a group
 

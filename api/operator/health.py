@@ -34,6 +34,7 @@ from api.data.nodes import Nodes
 from api.http import messages
 from api.http.ports import PORTS_PATH, PortName, PortsDocument
 from api.native.errors import error_response
+from api.operator.adapter import LazyMap
 from api.operator.process import Process
 from api.server.exchanges import Exchange, asgi_send
 from api.server.port import ObjectPort
@@ -63,6 +64,8 @@ class PortApp(QuartTrio):
 
     `is_s3` says whether a request belongs to S3, where the path of a health check names an object.
     """
+
+    url_map_class = LazyMap
 
     def __init__(self, port: ObjectPort, health: Blueprint, is_s3: Callable[[HTTPScope], bool]) -> None:
         super().__init__(__name__, static_folder=None)

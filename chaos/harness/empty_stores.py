@@ -1,0 +1,187 @@
+"""The server of the pytest plugin. For each line on standard input, it replaces its store by an empty one.
+
+All roles run in this process, and each store has a new folder. So nothing outlives a test, not even a locked object.
+Only the ports and the root key stay.
+"""
+
+import gc
+import json
+import os
+import random
+import secrets
+import shutil
+import signal
+import tempfile
+from contextlib import closing
+from functools import partial
+from itertools import count, pairwise
+from pathlib import Path
+
+import trio
+
+import api.__main__  # noqa: F401 - imports Quart without its unused parts
+from api.access.call import Call
+from api.access.principal import Principal
+from api.app import Apps, compose
+from api.process import Ports, start_services
+from api.server.server import serve
+from api.server.sockets import BatchListener, address_of, bind
+from chunkd.__main__ import open_store
+from chunkd.server import ChunkServer
+from chunkd.store import layout
+from chunkd.store.layout import DEFAULT_SPACE
+from cluster import identity
+from cluster.config import (
+    FILE_NAME,
+    FORMAT,
+    ApiConfig,
+    AuditConfig,
+    ChunkdConfig,
+    Config,
+    MemberConfig,
+    MirrorConfig,
+    S3Config,
+    StewardConfig,
+    dump,
+)
+from cluster.disk import Disk
+from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
+from cluster.log import configure
+from cluster.process import allow_open_files
+from metaraft.protocol.model import DEFAULT_BUCKET
+from metaraft.rows.schema import LEVEL
+from metaraft.server.member import Member
+from metaraft.storage.member_folder import prepare
+
+_START_S = 120
+"""A store that is not ready by then has failed (chosen)."""
+
+_STEWARD_AFTER_S = 0.3
+"""Most tests end before they need background work (chosen)."""
+
+
+def main(*, like_minio: bool) -> None:
+    """Serve until standard input ends, or has anything but empty lines. Print the URLs and keys for each store."""
+    signal.alarm(_START_S)
+    os.fsync = os.fdatasync = lambda _fd: None  # no store outlives its process
+    Disk.sync_filesystem = lambda *_: None  # type: ignore[method-assign]  # it would wait for other programs' files
+    configure("api", "api-1")
+    allow_open_files()
+    ports, key = (
+        Ports(bind("127.0.0.1:0", shared=False), bind("127.0.0.1:0", shared=False)),
+        identity.random_credentials(),
+    )
+    gc.freeze()
+    gc.set_threshold(20_000, 20, 50)
+    gc.enable()
+    is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40  # the sockets lie below it
+    with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
+        for used, fresh in pairwise(Path(parent, str(number)) for number in count()):
+            if not trio.run(_run_store, _config(str(used), like_minio=like_minio), key, ports):
+                return
+            _keep_chunk_folders(used, fresh)
+            shutil.rmtree(used, ignore_errors=True)
+
+
+def _keep_chunk_folders(used: Path, fresh: Path) -> None:
+    """Empty the disk's 256 folders, and move them to the next store. Making them anew takes 40 ms (measured)."""
+    source, target = (layout.Layout(one / "chunk-1").space(DEFAULT_SPACE) for one in (used, fresh))
+    for folder in os.scandir(source):
+        for file in os.scandir(folder):
+            os.unlink(file)
+    target.parent.mkdir(parents=True)
+    source.rename(target)
+
+
+def _config(folder: str, *, like_minio: bool) -> Config:
+    new_id = partial(secrets.token_hex, 16)
+    return Config(
+        format=FORMAT,
+        cluster_id=new_id(),
+        founding_level=LEVEL,
+        copies=1,
+        member=(MemberConfig(name="meta-1", slot=1, incarnation=new_id(), listen="unix:run/m", directory="meta-1"),),
+        chunkd=(ChunkdConfig(name="chunk-1", disk_id=new_id(), listen="unix:run/c", directory="chunk-1", zone="a"),),
+        api=(ApiConfig(name="api-1"),),
+        steward=(StewardConfig(name="steward-1"),),
+        s3=S3Config(like_minio=like_minio),
+        audit=AuditConfig(enabled=False),
+        mirror=MirrorConfig(enabled=False),
+        limits=Limits(free_bytes_min=MIB, free_percent_min=0, disk_reserve_bytes=0, map_bytes=16 * GIB),
+        timings=Timings(failed_login_s=0, metadata_deadline_s=30),
+        base=folder,
+    )
+
+
+class _NoWait(random.Random):
+    """Draws the election timeouts of a member that has no rival."""
+
+    def uniform(self, a: float, b: float) -> float:
+        return 0.0
+
+
+async def _run_store(config: Config, key: identity.Credentials, ports: Ports) -> bool:
+    """Serve a new store until the next line of input. Returns False at the end of the input."""
+    (node,), (disk,) = config.member, config.chunkd
+    me, key_file = partial(identity.NodeIdentity, config.cluster_id), config.path(config.identity.cluster_key)
+    config.path(config.run).mkdir(mode=0o700, parents=True)
+    config.path(FILE_NAME).write_text(dump(config))
+    identity.write_credentials(config.path(config.identity.credentials), key)
+    identity.make_cluster_key(key_file)
+    prepare(config, node)
+    layout.prepare(config.path(disk.directory), config.cluster_id, disk.disk_id)
+    apps = compose(config, "api-1", me("api-1"), key, identity.read_cluster_key(key_file))
+    with (
+        closing(Member(config, node, me(node.name), random=_NoWait())) as member,
+        closing(open_store(disk, config)) as chunks,
+    ):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(member.run)
+            await nursery.start(ChunkServer(chunks, disk, config, me(disk.name)).run)
+            await start_services(nursery, apps, config, me("api-1"))
+            await _wait_until_empty(apps, config)
+            await _open_ports(nursery, apps, ports)
+            nursery.start_soon(_run_steward, config)
+            goes_on = await _announce(apps, key, ports)
+            nursery.cancel_scope.cancel()
+    return goes_on
+
+
+async def _announce(apps: Apps, key: identity.Credentials, ports: Ports) -> bool:
+    """Print the URLs and keys, and repeat them for each line of input while the store is unused."""
+    urls = [f"http://{address_of(one)}" for one in (ports.object, ports.operator)]
+    while True:
+        signal.alarm(0)
+        os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
+        await trio.lowlevel.wait_readable(0)
+        signal.alarm(_START_S)
+        if os.read(0, 1) != b"\n":
+            return False
+        if apps.counters.requests or apps.connections.open or apps.operator_connections.open:
+            return True
+
+
+async def _wait_until_empty(apps: Apps, config: Config) -> None:
+    """Wait until the store takes writes, and has no bucket."""
+    await apps.process.bucket_made.wait()
+    while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110 - it has no event
+        await trio.sleep(0.001)
+    if not config.s3.like_minio:
+        call = Call(Principal(apps.keyring.root, "root"), trio.current_time() + _START_S, next(apps.ids))
+        await apps.operations.buckets.delete(DEFAULT_BUCKET, call)
+
+
+async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
+    """The servers close their sockets, so they get duplicates."""
+    apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
+    start = partial(nursery.start, partial(serve, ids=apps.ids, stopping=trio.Event(), graceful_s=0))
+    await start("own", apps.object, [BatchListener(ports.object.dup())], apps.connections)
+    await start("hypercorn", apps.operator, [BatchListener(ports.operator.dup())], apps.operator_connections)
+
+
+async def _run_steward(config: Config) -> None:
+    await trio.sleep(_STEWARD_AFTER_S)
+    from api.steward.process import run_steward
+
+    (node,) = config.steward
+    await run_steward(config, node, identity.NodeIdentity(config.cluster_id, node.name))
