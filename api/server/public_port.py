@@ -30,7 +30,13 @@ async def open_public_port(
     """Wait until the configuration has `s3.public_listen`, and listen there. `local` is the port on loopback. This
     never returns if the two sockets could have the same address, and would share their connections."""
     local_host, port = local.getsockname()[:2]
-    if (has_tls and not is_loopback(local_host)) or (name == "operator" and not config.s3.public_operator):
+    is_private = name == "operator" and not config.s3.public_operator
+    if is_private and config.s3.like_minio and config.s3.public_listen and not (has_tls or is_loopback(local_host)):
+        workers.add("operator_https").note_error(
+            f"the console at port {port} serves plain HTTP to other machines; run `trilith settings set "
+            "s3.public_operator=true`, and restart `trilith server`"
+        )
+    if is_private or (has_tls and not is_loopback(local_host)):
         await trio.sleep_forever()
     host = await wait_configured(config, lambda present: present.s3.public_listen or None)
     if is_loopback(host):

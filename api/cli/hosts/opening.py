@@ -16,7 +16,7 @@ import time
 from api.admin.action import Admin
 from api.admin.hosts.places import publish_addresses
 from api.cli.hosts.copies import BY_HAND, COPIES, gains_copies
-from api.cli.local.first_start import plain_port_warning
+from api.cli.local.first_start import https_settings, plain_port_warning
 from api.cli.output import say
 from api.cli.session import administer, operate_members
 from api.data.space import disks_in_use, host_of_disk
@@ -29,7 +29,6 @@ from cluster.local.public import PublicAccess, check_access, provide
 from cluster.local.sections import set_dials
 from cluster.local.settings import change_settings
 from cluster.ports import (
-    all_addresses,
     host_of,
     host_ports,
     is_loopback,
@@ -180,4 +179,4 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
     provide(config.path(config.identity.tls), access, [host])
     if warning:
         say(warning)
-    return change_settings(config, {"s3.public_url": access.url, "s3.public_listen": all_addresses(host)}, write=True)
+    return change_settings(config, {"s3.public_url": access.url, **https_settings(config, host)}, write=True)

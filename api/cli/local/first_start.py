@@ -14,11 +14,12 @@ import click
 from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
 from cluster.config import Config
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.identity import ACCESS_KEY, Credentials
+from cluster.local.endpoints import read_endpoints
 from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, PublicAccess, has_authority, key_pin, names_of
 from cluster.local.takeover import cluster_folder
-from cluster.ports import join_listen, listens_on_all_addresses, parse_listen
+from cluster.ports import all_addresses, join_listen, listens_on_all_addresses, parse_listen
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
@@ -122,6 +123,17 @@ def public_endpoint(config: Config, host: str) -> str:
     if not config.api or not config.s3.public_listen:
         return ""
     return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+
+
+def https_settings(config: Config, host: str) -> dict[str, object]:
+    """The settings that turn HTTPS on: for the object port, and for a console that `trilith server` has opened to other
+    machines. `host` is this host's address."""
+    values: dict[str, object] = {"s3.public_listen": all_addresses(host)}
+    if plain_port_warning(config):
+        with suppress(Unavailable):
+            if listens_on_all_addresses(urlsplit(read_endpoints(Path(config.base)).operator).port or 0):
+                values["s3.public_operator"] = True
+    return values
 
 
 def plain_port_warning(config: Config) -> str:

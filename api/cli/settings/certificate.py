@@ -7,7 +7,7 @@ import msgspec
 from cryptography import x509
 
 from api.cli.grammar import Verbs
-from api.cli.local.first_start import advice_for_clients, plain_port_warning
+from api.cli.local.first_start import advice_for_clients, https_settings, plain_port_warning
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
 from api.cli.sharing import Sharing
@@ -17,7 +17,6 @@ from cluster.errors import Refused
 from cluster.local import public
 from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.sudo import readable
-from cluster.ports import all_addresses
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -92,7 +91,8 @@ def _spread(config: Config, sharing: Sharing) -> None:
     is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
     if not config.s3.public_listen and not is_open:
         warning = plain_port_warning(config)
-        sharing.publish({f"{SETTING}s3.public_listen": msgspec.json.encode(all_addresses(own_host(config)))})
+        values = https_settings(config, own_host(config))
+        sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
         say(warning or "the S3 port opens to other machines, with TLS")
     _show(config_of(config.base))
     sharing.report()

@@ -19,6 +19,9 @@ from api.client.presigned import presigned_link
 from api.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 
+_CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
+"""A container cannot find out under which number its port is published."""
+
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
@@ -63,7 +66,14 @@ def share(
         print_json({"url": link, "method": method, "expires": until})
     else:
         click.echo(link)
-    if _is_loopback(urlsplit(shown_endpoint).hostname or ""):
+    shown = urlsplit(shown_endpoint)
+    is_own_port = endpoint is None and access.directory is not None and shown_endpoint == access.endpoint
+    if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKS)):
+        say(
+            f"this link has the address inside the container, {shown.netloc}, and an edited link is refused. Give the "
+            "published address with --endpoint URL, or for all links with `trilith settings set s3.public_url=URL`"
+        )
+    elif _is_loopback(shown.hostname or ""):
         say("this link works only on this machine; --endpoint URL or s3.public_url gives the address that others use")
 
 

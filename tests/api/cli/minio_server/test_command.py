@@ -14,6 +14,7 @@ from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
 from cluster.local import create
+from cluster.local.endpoints import Endpoints
 from cluster.local.settings import change_settings
 
 pytestmark = pytest.mark.usefixtures("started")
@@ -259,6 +260,15 @@ def test_the_certificate_of_the_cluster_ends_plain_http_at_the_next_start(starte
     assert (started["admin_listen"], started["admin_port"]) == ("127.0.0.1", 82)
     run()
     assert started["admin_port"] is None
+
+
+def test_a_console_that_other_machines_reach_gets_the_certificate_too(started, monkeypatch):
+    monkeypatch.setattr(first_start, "listens_on_all_addresses", lambda port: port in (9000, 82))
+    monkeypatch.setattr(first_start, "read_endpoints", lambda _: Endpoints(object="", operator="http://127.0.0.1:82"))
+    run("server d --console-address :82", BROWSER_REDIRECT_URL="https://a.example/ui/", BROWSER_REDIRECT="off")
+    assert (config().s3.console_url, config().s3.console_redirect) == ("https://a.example/ui/", "off")
+    run("certificate renew s3.example.com --dir d")
+    assert config().s3.public_operator
 
 
 def test_a_public_url_is_refused_before_the_cluster_opens_to_hosts(monkeypatch):
