@@ -471,7 +471,7 @@ def _invalid_s3(section: S3Config) -> str | None:
         return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):
         return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
-    if section.console_url and not re.fullmatch(rf"{_ORIGIN.pattern}(/[A-Za-z0-9._~-]+)*/?", section.console_url):
+    if section.console_url and not _is_console_url(section.console_url):
         return f"s3.console_url is {section.console_url!r}; it must be like https://example.com/storage/"
     if section.public_operator and not section.public_listen:
         return "s3.public_operator needs s3.public_listen and a certificate: first run `trilith certificate renew NAME`"
@@ -481,6 +481,11 @@ def _invalid_s3(section: S3Config) -> str | None:
         except ValueError:
             return f"s3.trusted_proxies has {network!r}, which is no address or network, such as 10.0.0.0/8"
     return None
+
+
+def _is_console_url(url: str) -> bool:
+    """Its path goes into a cookie."""
+    return _is_http_url(url) and bool(re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w.~%-]+)*/?", url, re.ASCII))
 
 
 def _invalid_audit(section: AuditConfig) -> str | None:

@@ -7,6 +7,7 @@ its host may also serve stored pages, and only that setting puts those pages int
 from urllib.parse import urlsplit
 
 from api.http.messages import Request
+from api.http.networks import CLIENT_HEADERS
 from cluster.errors import Refused
 
 _PAGES = "/console/"
@@ -32,8 +33,9 @@ class ConsoleAddress:
         return named
 
     def location(self, request: Request) -> str:
-        """The target of a redirect to the pages."""
-        if self._is_configured_host(request):  # the browser's address may lack its last slash
+        """The target of a redirect to the pages. It is relative if a proxy may have removed an unknown path."""
+        is_plain = self._pages == _PAGES and request.headers.keys().isdisjoint(CLIENT_HEADERS)
+        if is_plain or self._is_configured_host(request):
             return self._pages
         return "../" * (request.path.count(b"/") - 1) + "console/"
 

@@ -152,7 +152,7 @@ class AdaptedQuart(QuartTrio):
 
     json_provider_class = _Json
     response_class = OperatorResponse
-    url_map_class = LazyMap
+    url_map_class = LazyMap  # type: ignore[assignment]  # it takes the same keywords
     url_rule_class = _ExactRule  # type: ignore[assignment]  # it takes the same keywords
     handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's drops the Cancelled of a group
 

@@ -65,7 +65,7 @@ class PortApp(QuartTrio):
     `is_s3` says whether a request belongs to S3, where the path of a health check names an object.
     """
 
-    url_map_class = LazyMap
+    url_map_class = LazyMap  # type: ignore[assignment]  # it takes the same keywords
 
     def __init__(self, port: ObjectPort, health: Blueprint, is_s3: Callable[[HTTPScope], bool]) -> None:
         super().__init__(__name__, static_folder=None)

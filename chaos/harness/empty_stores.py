@@ -63,7 +63,7 @@ _STEWARD_AFTER_S = 0.3
 def main(*, like_minio: bool) -> None:
     """Serve until standard input ends, or has anything but empty lines. Print the URLs and keys for each store."""
     signal.alarm(_START_S)
-    os.fsync = os.fdatasync = lambda _fd: None  # no store outlives its process
+    os.fsync = os.fdatasync = lambda fd: None  # no store outlives its process
     Disk.sync_filesystem = lambda *_: None  # type: ignore[method-assign]  # it would wait for other programs' files
     configure("api", "api-1")
     allow_open_files()

@@ -19,7 +19,7 @@ async def test_browsers_are_led_to_the_console_and_get_its_files() -> None:
         browser = Browser(cluster)
         for path in ("/", "/console"):
             answer = await browser.visit("GET", path)
-            assert (answer.status, answer.headers["location"]) == (302, "console/")
+            assert (answer.status, answer.headers["location"]) == (302, "/console/")
         page = await browser.visit("GET", "/console/")
         assert page.body.startswith(b"<!doctype html>")
         assert page.headers["content-type"] == "text/html; charset=utf-8"
