@@ -240,7 +240,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
     targets, named_keys = Targets(meta, sealer, examine), KeyAdministration(meta, data.keys, key_problems)
     admin = AdminDialect(
-        Components(iam.services, data.authorizer, operations, status.read, config, targets, named_keys), data.buffers
+        Components(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
+        data.buffers,
     )
     router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
     browsers = Browsers(router, config.s3, process.ports)

@@ -50,11 +50,11 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         """Whether its users get policies without a role."""
         return bool(self.policies or self.policy_claim)
 
-    @property
-    def role_name(self) -> str:
-        """The name by which MinIO's clients ask for the `policies`, as if they were a role."""
-        digest = hashlib.sha1(self.audiences[0].encode(), usedforsecurity=False).digest()
-        return base64.urlsafe_b64encode(digest).decode().rstrip("=")
+
+def role_name(client_id: str) -> str:
+    """The name by which MinIO's clients ask for the `policies` of a client, as if they were a role."""
+    digest = hashlib.sha1(client_id.encode(), usedforsecurity=False).digest()
+    return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
 def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:

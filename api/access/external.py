@@ -5,6 +5,8 @@ it needs policies or access keys. The name of a stand-in is derived from the DN 
 """
 
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -18,6 +20,12 @@ LEVEL = 5
 """The feature level of stand-ins, and of policies from an issuer."""
 
 LDAP_PATH = "/ldap/"
+
+_KEPT_CLAIMS = """
+    aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname phone_number
+    picture preferred_username profile scope sub upn website
+"""
+"""The claims that policies see as `jwt:CLAIM`."""
 
 
 class LdapUser(msgspec.Struct, frozen=True, array_like=True):
@@ -46,6 +54,13 @@ class WebUser(msgspec.Struct, frozen=True, array_like=True):
 type ExternalUser = LdapUser | WebUser
 
 
+def web_user(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
+    """The user with these verified claims. An empty claim is left out, because it would match as a prefix of all."""
+    kept = {name: value for name, value in claims if value and name in _KEPT_CLAIMS.split()}
+    name = str(kept.get("email") or kept.get("preferred_username") or kept["sub"])[:128]
+    return WebUser(str(kept["iss"]), str(kept["aud"]), str(kept["sub"]), name, tuple(policies), tuple(kept.items()))
+
+
 def encode_user(user: ExternalUser) -> str:
     """The field `external` of an access key. Part of the storage format."""
     return f"{'ldap' if isinstance(user, LdapUser) else 'oidc'} {msgspec.json.encode(user).decode()}"
@@ -72,6 +87,13 @@ def stand_in_name(of: ExternalUser | str) -> str:
 def is_stand_in(name: str) -> bool:
     """Whether a name has the form of `stand_in_name`."""
     return bool(re.fullmatch("(ldap|oidc)-[a-z0-9]{0,16}-[0-9a-f]{20}", name.lower()))
+
+
+def stands_for(name: str, stored: str) -> bool:
+    """Whether a text is an encoded user whose stand-in has this name."""
+    with suppress(ValueError, RecursionError):
+        return stand_in_name(decode_user(stored)) == name
+    return False
 
 
 def stand_in_path(of: ExternalUser | str) -> str:

@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 from blake3 import blake3
 
-from api.access.external import ExternalUser
+from api.access.external import ExternalUser, stand_in_name
 from api.access.policies.condition_keys import tag_keys
 from api.access.policies.decision import Caller
 from api.access.sessions import Session
@@ -59,6 +59,11 @@ class Principal:
     def caller(self) -> Caller:
         """What policies decide by."""
         return self.identity or _account(self.name, self.kind)
+
+    @property
+    def user_name(self) -> str:
+        """The IAM user that has its access keys. Empty for root and for a role."""
+        return stand_in_name(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
 
     def note(self, notes: Notes) -> None:
         """Name the caller in the notes for the logs."""

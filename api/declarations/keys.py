@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+from api.access.external import is_stand_in
 from api.declarations.kinds import Fields, Kind, Part
 from api.declarations.rights import rights_document, written_rights
 from api.declarations.schema import KeyTable
@@ -15,7 +16,8 @@ from metaraft.protocol.iam.queries import GetIdentity
 
 
 async def _names(site: Site) -> list[str]:
-    return [key async for _, keys in site.users() for key in sorted(keys)]
+    """Without the keys of external users, whose rights no file can describe."""
+    return [key async for user, keys in site.users() if not is_stand_in(user.name) for key in sorted(keys)]
 
 
 async def _stored(site: Site, name: str) -> AccessKey:

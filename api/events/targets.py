@@ -25,6 +25,12 @@ def queue_arn(name: str) -> str:
     return f"arn:aws:sqs:::{name}"
 
 
+def minio_arn(target: Target, region: str) -> str:
+    """The ARN that MinIO has for a target of its variables."""
+    own = "_" if target.name == target.kind else target.name.removesuffix(f"-{target.kind}")
+    return f"arn:minio:sqs:{region}:{own}:{target.kind}"
+
+
 def name_in(arn: str) -> str | None:
     """The name of the target that an ARN means, whatever its region and account; None if it is no such ARN.
 

@@ -38,6 +38,11 @@ class ExternalUsers:
             await add_rights(rights, user, self._issuers)
         if not rights.policies:
             raise Refused("InvalidCredentials", f"{user.name} has no policy")
+        for key in ("ldap:groups", "jwt:groups"):  # MinIO's policies have one more name for both
+            if key in rights.facts:
+                rights.facts["aws:groups"] = rights.facts[key]
+            elif key in rights.unknown:
+                rights.unknown.add("aws:groups")
         arn, sender = f"arn:aws:sts::{number}:{kind}-user/{unique}", f"{kind}:{unique}"
         caller = Caller(
             "session",

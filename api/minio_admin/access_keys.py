@@ -7,10 +7,12 @@ description.
 
 import hmac
 import re
+from collections.abc import Iterable
 from typing import Any, Literal
 
 import msgspec
 
+from api.access.external import ExternalUser, is_stand_in, shown_in, stand_in_name
 from api.access.new_policies import parse_new
 from api.access.policies.minio import ADMINISTRATOR, OF_ROOT, as_given, from_minio, merged_policy
 from api.access.rights import DISABLING_POLICY
@@ -29,7 +31,7 @@ from metaraft.protocol.iam.queries import GetIdentity, IdentityFound, ListAccess
 _NAMED = re.compile(r"\[([^\]]+)\] ?(.*)", re.DOTALL)
 
 
-class _NewKey(msgspec.Struct, rename="camel"):
+class NewKey(msgspec.Struct, rename="camel"):
     target_user: str = ""
     access_key: str = ""
     secret_key: str = ""
@@ -72,10 +74,11 @@ def new_secret(admin: AdminRequest, key: AccessKey, secret: str) -> bytes | None
     return None if hmac.compare_digest(secret.encode(), present.encode()) else sealed
 
 
-async def _add(admin: AdminRequest) -> object:
-    new, generated = admin.json(_NewKey), random_credentials()
+async def add(admin: AdminRequest, external: ExternalUser | None = None) -> object:
+    """Add a key for this external user, or else for the user that the call names."""
+    new, generated = admin.json(NewKey), random_credentials()
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
-    parent = new.target_user or _own_name(admin)
+    parent = stand_in_name(external) if external else new.target_user or _own_name(admin)
     user = chosen.access_key if parent == admin.root_key else parent
     expires_ms = _expiry_ms(admin, new.expiration) or 0
     _note_duration(admin, expires_ms)
@@ -92,8 +95,9 @@ async def _add(admin: AdminRequest) -> object:
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
             await create_user(admin.iam("CreateUser", UserName=user, Path=OF_ROOT))
         await attach("user", admin.iam("AttachUserPolicy", UserName=user, PolicyArn=ADMINISTRATOR))
-    await admin.existing("user", user)
-    key = await add_key(admin.iam("CreateAccessKey"), admin.entity("user", user), key)
+    if not is_stand_in(user):
+        await admin.existing("user", user)
+    key = await add_key(admin.iam("CreateAccessKey"), admin.entity("user", user), key, external)
     expiration = iso_time(key.expires_ms)
     return {"credentials": {"accessKey": key.access_key, "secretKey": chosen.secret_key, "expiration": expiration}}
 
@@ -131,7 +135,11 @@ async def _info(admin: AdminRequest) -> object:
     if not found.key.policy and _parent(admin, found.user) != _own_name(admin):
         await admin.require_for_all("GetUserPolicy", "GetGroupPolicy", "GetPolicyVersion")
     own = found.key.policy
-    policy = as_given(own) if own else merged_policy(for_clients(one.document) for one in found.policies)
+    documents = [one.document for one in found.policies]
+    if found.key.external and not own:
+        known = await admin.parts.iam.keyring.find(found.key.access_key, deadline=admin.call.deadline)
+        documents = [one.policy.text for one in known.principal.caller.identity_policies] if known else []
+    policy = as_given(own) if own else merged_policy(map(for_clients, documents))
     return _described(admin, found) | {"policy": policy, "userType": "Service Account", "userProvider": "builtin"}
 
 
@@ -140,13 +148,18 @@ async def _list(admin: AdminRequest) -> object:
 
 
 async def _list_many(admin: AdminRequest) -> object:
-    if admin.query.get("listType") == ["sts-only"]:
-        raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
     if admin.query.get("all") == ["true"]:
         await admin.require_for_all("ListUsers")
         parents = [admin.root_key, *(user.name for user in await admin.entities("user") if user.path != OF_ROOT)]
     else:
         parents = admin.query.get("users") or [_own_name(admin)]
+    return await keys_by_user(admin, parents)
+
+
+async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, object]:
+    """The keys of these users, as far as the call's `listType` asks for them."""
+    if admin.query.get("listType") == ["sts-only"]:
+        raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
     keys = {parent: await _keys_of(admin, parent) for parent in dict.fromkeys(parents)}
     only_users = admin.query.get("listType") == ["users-only"]
     return {parent: {"serviceAccounts": None if only_users else own or None} for parent, own in keys.items()}
@@ -158,6 +171,8 @@ async def _keys_of(admin: AdminRequest, parent: str) -> list[dict[str, object]]:
         names = [user.name for user in await admin.entities("user") if user.path == OF_ROOT]
     else:
         await admin.iam("ListAccessKeys").authorize(owner := admin.entity("user", parent))
+        if is_stand_in(parent) and await admin.find("user", parent) is None:
+            return []
         await admin.existing("user", parent)
         names = [key.access_key for key in (await admin.read(ListAccessKeys(owner))).keys]
     keys = [await find_key(admin, name) for name in names]
@@ -187,7 +202,7 @@ def _own_name(admin: AdminRequest) -> str:
     """The user of MinIO that the caller stands for; empty for a role."""
     caller = admin.call.principal.caller
     is_root = caller.kind == "root" or f":user{OF_ROOT}" in caller.arn
-    return admin.root_key if is_root else str(caller.facts.get("aws:username", ""))
+    return admin.root_key if is_root else admin.call.principal.user_name
 
 
 def _described(admin: AdminRequest, found: IdentityFound) -> dict[str, object]:
@@ -195,7 +210,7 @@ def _described(admin: AdminRequest, found: IdentityFound) -> dict[str, object]:
     name, description = _name_and_description(key)
     return {
         "accessKey": key.access_key,
-        "parentUser": _parent(admin, found.user),
+        "parentUser": shown_in(found.user.path) if key.external else _parent(admin, found.user),
         "accountStatus": "on" if key.active else "off",
         "impliedPolicy": not key.policy,
         "name": name,
@@ -248,7 +263,7 @@ async def _policy(admin: AdminRequest, document: dict[str, Any] | None, if_bare:
 
 
 ROUTES: Routes = {
-    "PUT add-service-account": Route(_add, decrypts=True, encrypts=True),
+    "PUT add-service-account": Route(add, decrypts=True, encrypts=True),
     "POST update-service-account": Route(_update, decrypts=True, status=204),
     "DELETE delete-service-account": Route(_remove, status=204),
     "GET info-service-account": Route(_info, encrypts=True),

@@ -167,7 +167,7 @@ def _remove(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
         stored.pop(lines.variable_of(name, key), None)
 
 
-def _text(admin: AdminRequest) -> str:
+def body_text(admin: AdminRequest) -> str:
     try:
         return admin.body.decode()
     except UnicodeDecodeError:
@@ -176,7 +176,7 @@ def _text(admin: AdminRequest) -> str:
 
 async def _set(admin: AdminRequest, *, replaces_all: bool = False) -> None:
     await _authorize(admin)
-    given = lines.parse_lines(_text(admin))
+    given = lines.parse_lines(body_text(admin))
     async with _changing(admin, *given) as stored:
         if replaces_all:
             stored.clear()
@@ -186,7 +186,7 @@ async def _set(admin: AdminRequest, *, replaces_all: bool = False) -> None:
 
 async def _reset(admin: AdminRequest) -> None:
     await _authorize(admin)
-    name, *keys = _text(admin).split() or [""]
+    name, *keys = body_text(admin).split() or [""]
     async with _changing(admin) as stored:
         _remove(stored, name, tuple(keys) or lines.keys_of(name))
 

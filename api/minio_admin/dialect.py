@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 _PATHS = (b"/minio/admin/", b"/minio/kms/")
 _CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
 _METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
+_PROVIDER = re.compile(r"(idp-config/\w+)/(.+)")
 _EMPTY_REGION = "//s3/aws4_request"
 _JSON = ("content-type", "application/json")
 
@@ -54,6 +55,8 @@ _ERRORS = {
     "NoSuchAccessKey": (404, "XMinioInvalidIAMCredentials"),
     "NoSuchGroup": (404, "XMinioAdminNoSuchGroup"),
     "NoSuchPolicy": (404, "XMinioAdminNoSuchPolicy"),
+    "NoSuchProvider": (400, "XMinioAdminNoSuchConfigTarget"),
+    "ProviderExists": (400, "XMinioAdminConfigIDPCfgNameAlreadyExists"),
     "NoSuchUser": (404, "XMinioAdminNoSuchUser"),
     "PolicyInUse": (400, "XMinioIAMPolicyInUse"),
 }
@@ -69,7 +72,7 @@ _MESSAGES = {
 
 _COMMANDS = {
     "kms": "kms",
-    "idp": "settings",
+    "idp": "user",
     "config": "settings",
     "log": "logs",
     "heal": "check",
@@ -129,7 +132,7 @@ class AdminDialect:
 
     @cached_property
     def _routes(self) -> Routes:
-        from api.minio_admin import access_keys, config, groups, kms, policies, service, storage, users
+        from api.minio_admin import access_keys, config, groups, kms, ldap, policies, providers, service, storage, users
 
         return (
             access_keys.ROUTES
@@ -140,10 +143,14 @@ class AdminDialect:
             | policies.ROUTES
             | storage.ROUTES
             | users.ROUTES
+            | providers.ROUTES
+            | ldap.ROUTES  # last, because it wraps some of the others
         )
 
     async def _dispatch(self, request: Request) -> Response:
         name = request.path.decode("latin-1").removeprefix("/minio/admin/v3/").removeprefix("/minio/admin/v4/")
+        if provider := _PROVIDER.fullmatch(name):
+            name = f"{provider[1]}/NAME"
         route = self._routes.get(f"{request.method} {name}")
         if route is None:
             command = next((command for part, command in _COMMANDS.items() if part in name), "status")
@@ -162,7 +169,7 @@ class AdminDialect:
             body = await self._cipher.decrypt(key.secret, body)
         call.note_answered(began)
         facts = common_facts(request, services.now()) | {"aws:requestedregion": services.region}
-        query = parse_qs(request.query.decode("latin-1"))
+        query = parse_qs(request.query.decode("latin-1")) | ({"name": [provider[2]]} if provider else {})
         result = await _run(route, AdminRequest(query, body, call, {**facts, **call_facts(name, query)}, self._parts))
         if result is None:
             return Response(route.status, route.headers, length=0)

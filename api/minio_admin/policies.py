@@ -24,7 +24,7 @@ _BUILT_IN = {
 """The actions of each statement, for the built-in policies that MinIO writes differently."""
 
 
-class _Association(msgspec.Struct):
+class Association(msgspec.Struct):
     policies: list[str]
     user: str = ""
     group: str = ""
@@ -146,7 +146,7 @@ def _built_in(name: str) -> Refused:
 
 
 async def _associate(admin: AdminRequest, *, attached: bool) -> object:
-    given = admin.json(_Association)
+    given = admin.json(Association)
     if bool(given.user) == bool(given.group):
         raise Refused("InvalidArgument", "name either a user or a group")
     holder = admin.entity("user" if given.user else "group", given.user or given.group)

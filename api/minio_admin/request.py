@@ -15,6 +15,7 @@ from api.access.call import Call
 from api.access.policies.condition_keys import CALL
 from api.access.principal import Context, Facts
 from api.events.notifications.targets import Targets
+from api.iam.ldap.users import LdapUsers
 from api.iam.protocol.arns import word_for
 from api.iam.protocol.request import ITEMS_MAX, IamRequest, Services
 from api.kms.administration import KeyAdministration
@@ -39,6 +40,7 @@ class Components:
     config: Config
     targets: Targets
     keys: KeyAdministration
+    ldap: LdapUsers
 
 
 @dataclass(slots=True)

@@ -5,12 +5,15 @@ from typing import Annotated, Literal
 import msgspec
 
 from api.access.policies.minio import merged_policy
+from api.events.registry import read_targets
+from api.events.targets import minio_arn
 from api.http.timestamps import iso_time
 from api.iam.entities.aws_policies import DOCUMENTS
 from api.minio_admin.policies import for_clients
 from api.minio_admin.request import AdminRequest, Route, Routes
 from api.operator.schema import ChunkdFacts, RoomFacts
 from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
@@ -130,9 +133,11 @@ async def _info(admin: AdminRequest) -> object:
         for host, (name, state) in zip(status.hosts, states.items(), strict=True)
     ]
     coded = await admin.parts.operations.buckets.first_coding(admin.call)
+    targets = await read_targets(MetaCalls(admin.parts.iam.meta, until=admin.call.deadline))
     online = sum(drive["state"] == "ok" for drive in drives.values())
     return {
         "mode": "offline" if status.state == "unavailable" else "online",
+        "sqsARN": [minio_arn(one, admin.parts.config.s3.region or "") for one in targets if one.format == "minio"],
         "deploymentID": status.cluster_id,
         "buckets": {"count": total.buckets},
         "objects": {"count": total.usage.objects},

@@ -10,6 +10,7 @@ _GUARDS = {
     r"(POLICY_PLUGIN|POLICY_OPA|IAM_OPA)_URL": "Trilith decides by its own policies, and calls no other service",
     r"AUDIT_(KAFKA_ENABLE|LOGGER_HTTP_ENDPOINT).*": "the audit log goes to files, and to MINIO_AUDIT_WEBHOOK_ENDPOINT",
     r"BROWSER_HSTS_SECONDS": "the console sends no Strict-Transport-Security; let a proxy add that header",
+    r"IDENTITY_OPENID_KEYCLOAK_ADMIN_URL.*": "a user who is removed in Keycloak keeps sessions and access keys here",
     r"INTERFACE": "Trilith listens by address; give the address of that interface with --address",
     r"ROOT(DRIVE|DISK)_THRESHOLD_SIZE": "Trilith does not recognize an unmounted drive by its size",
     r"WORM": "objects can be overwritten, unless their bucket has object lock",

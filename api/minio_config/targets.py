@@ -65,7 +65,8 @@ def _kafka(fields: _Fields) -> Target:
 
 def _nats(fields: _Fields) -> Target:
     scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
-    query = "" if fields.is_on("JETSTREAM") else "?jetstream=off"
+    # A plain message would be lost unnoticed where the readers use the former NATS Streaming.
+    query = "" if fields.is_on("JETSTREAM") or fields.is_on("STREAMING") else "?jetstream=off"
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",
         "user": fields.text("USERNAME"),
@@ -78,7 +79,7 @@ def _nats(fields: _Fields) -> Target:
 def _amqp(fields: _Fields) -> Target:
     exchange, key = fields.text("EXCHANGE"), fields.text("ROUTING_KEY")
     query = {"exchange": exchange, "routing_key": key} if exchange else {"queue": key}
-    return {"url": f"{fields.text('URL')}?{urlencode(query)}"}
+    return {"url": f"{fields.text('URL').partition('?')[0]}?{urlencode(query)}"}
 
 
 def _redis(fields: _Fields) -> Target:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.check import Check
+from api.access.external import is_stand_in, stands_for
 from api.access.identities import identity_of
 from api.access.keyring import Keyring
 from api.access.new_policies import parse_new
@@ -75,6 +76,7 @@ class NewKey:
     description: str = ""
     rights: Rights | None = None
     policy: str = ""
+    external: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,6 +293,8 @@ class Users:
             raise Refused("InvalidArgument", reason)
         if key.access_key in (self._root, self._keyring.root_key):
             raise Refused("KeyExists", f"there is an access key {key.access_key!r} already")
+        if (new.external or is_stand_in(user)) and not stands_for(user, new.external):
+            raise Refused("InvalidArgument", "a person of LDAP or an issuer creates keys after signing in")
         row = AccessKey(
             key.access_key,
             user,
@@ -298,6 +302,7 @@ class Users:
             expires_ms=new.expires_ms,
             description=new.description,
             policy=await _policy(self._meta, new),
+            external=new.external,
         )
         return key, row
 

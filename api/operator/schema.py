@@ -542,7 +542,7 @@ class LateFailure(msgspec.Struct):
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a key."""
+    """The body of a request that adds a key. Only an import sets `external`, for a user of LDAP or an issuer."""
 
     access_key: str | None = None
     secret_key: str | None = None
@@ -552,6 +552,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     rights: tuple[Right, ...] = ()
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     policy: dict[str, Any] | None = None
+    external: str = ""
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.access_key!r}, [hidden])"

@@ -192,7 +192,9 @@ def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
     if body.policy is not None and rights is not None:
         raise Refused("InvalidArgument", "a key has either buckets and rights, or a policy")
     policy = "" if body.policy is None else msgspec.json.encode(body.policy).decode()
-    return NewKey(body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights, policy)
+    return NewKey(
+        body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights, policy, body.external
+    )
 
 
 def _expires_ms(text: str | None) -> int:

@@ -11,9 +11,11 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, unquote
 
+from api.access.external import shown_in
 from api.access.policies.document import parse
 from api.access.policies.minio import ADMINISTRATOR, OF_ROOT
 from api.access.rights import DISABLED, DISABLED_GROUP, DISABLING_POLICY
+from api.cli.importing.iam_external import StandIn
 from api.cli.importing.iam_plan import PlannedKey, UserPlan
 from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
@@ -52,6 +54,7 @@ class Creation:
             for name, group in self._export.groups.items():
                 if not self._try(f"group {name}", partial(self._group, name)):
                     self._lack_group(name, group.members or ())
+            self._stand_ins()
             for name, key in plan.keys.items():
                 self._try(f"key {name}", partial(self._key, name, key))
 
@@ -135,6 +138,34 @@ class Creation:
                 self._lack_group(name, [member])
         self._attach_all("Group", name, self._export.group_policies.get(name, ()), members)
 
+    def _stand_ins(self) -> None:
+        """Only the directory knows the members of a group, so a missing group may concern all users of LDAP."""
+        plan = self._plan
+        for name, one in plan.stand_ins.items():
+            what = f"{one.kind.lower()} {shown_in(one.path)}"
+            if not self._try(what, partial(self._stand_in, name, one, what)):
+                plan.withhold([name], "is left out")
+                plan.lacks(plan.stand_ins.keys() - plan.claimed.keys(), one.policies or self._export.policies)
+        for name, policies in plan.claimed.items():
+            if lost := [policy for policy in policies if f"policy {policy}" in plan.losses]:
+                plan.withhold([name], f"has the policy {lost[0]}, which is left out")
+
+    def _stand_in(self, name: str, one: StandIn, what: str) -> None:
+        """Its people need no key to sign in. So if it lacks a policy that may deny, it is disabled."""
+        kind, which = one.kind, {f"{one.kind}Name": name}
+        if self._find(kind, name, **which) is None:
+            self._call(f"Create{kind}", Path=one.path, **which)
+            self.created[f"{kind.lower()}s"] += 1
+        else:
+            self.existing.append(what)
+        attach = partial(self._attach, kind, name)
+        lost = [each for each in one.policies or () if not self._try(f"policy {each} of {what}", partial(attach, each))]
+        if one.policies is None or any(map(self._plan.may_deny, lost)):
+            inline = DISABLED if kind == "User" else DISABLED_GROUP
+            self._call(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
+            remedy = f"`mc admin {kind.lower()} enable` enables it"
+            self._plan.losses[f"rights of {what}"] = f"it is disabled, because it may lack a Deny; {remedy}"
+
     def _lack_group(self, name: str, members: Sequence[str]) -> None:
         self._plan.lacks(members, self._export.group_policies.get(name, ()))
         if self._export.groups[name].status != "enabled":
@@ -159,7 +190,7 @@ class Creation:
             self._operator.send_json("POST", f"/users/{quote(key.user, safe='')}/keys", key.fields).body()
             self.created["keys"] += 1
         else:
-            if key.is_active:
+            if key.is_active and "external" not in key.fields:  # the directory may be set up later
                 self._require_working(name, key.fields["secret_key"])
             self.existing.append(f"key {name}")
         if not key.is_active:

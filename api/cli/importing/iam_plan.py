@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from api.access.external import ExternalUser, WebUser, encode_user, stand_in_name, stand_in_path
 from api.access.policies.document import parse
 from api.access.policies.minio import has_deny, is_administrator, marked, unknown_actions
 from api.cli.importing.iam_export import Export, ExportedKey
+from api.cli.importing.iam_external import StandIn, external_user, ldap_stand_ins
 from api.client.s3 import reason_of
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials, invalid_key
@@ -25,7 +27,6 @@ _BUILT_IN = {"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"
 """The policies that every MinIO has, and this cluster too."""
 
 _FATAL = ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch")
-_EXTERNAL = "LDAP, OpenID Connect or an identity plugin"
 
 
 class PlannedKey(NamedTuple):
@@ -48,6 +49,8 @@ class UserPlan:
         self.keys: dict[str, PlannedKey] = {}
         self.losses = dict(export.unreadable)
         self.notes: dict[str, str] = {}
+        self.stand_ins = ldap_stand_ins(export)
+        self.claimed: dict[str, tuple[str, ...]] = {}  # the policies from an issuer, by stand-in
         self._plan_policies()
         for name, user in export.users.items():
             with self.attempt(f"user {name}"):
@@ -57,7 +60,6 @@ class UserPlan:
             with self.attempt(f"key {name}"):
                 self._plan_key(name, key)
         self._plan_groups()
-        self._name_external()
         self._withhold_keys()
 
     @contextlib.contextmanager
@@ -73,8 +75,11 @@ class UserPlan:
     def lacks(self, users: Iterable[str], policies: Iterable[str]) -> None:
         """These users do not get these policies. If a policy may have a Deny, the users get no keys."""
         for policy in policies:
-            if f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {})):
+            if self.may_deny(policy):
                 self.withhold(users, f"would have more rights without the policy {policy}")
+
+    def may_deny(self, policy: str) -> bool:
+        return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
 
     def withhold(self, users: Iterable[str], why: str) -> None:
         """Leave out the keys of these users."""
@@ -103,12 +108,11 @@ class UserPlan:
             self.notes[f"policy {name}"] = "it is attached, but MinIO does not have it either"
 
     def _plan_key(self, name: str, key: ExportedKey) -> None:
-        expires, of_root = _expiry(key.expiration), key.parent not in self.export.users
+        expires, of_root = _expiry(key.expiration), key.parent not in self.export.users and not key.is_external
         if expires is not None and expires <= self._now:
             self.notes[f"key {name}"] = "it has expired"
             return
-        if key.is_external:
-            raise Refused("ExternalUser", f"its user {key.parent} is one of {_EXTERNAL}")
+        external = external_user(self.export, key) if key.is_external else None
         if f"user {key.parent}" in self.losses:
             raise Refused("NoSuchUser", f"its user {key.parent} is left out")
         if of_root and not self._root_user:
@@ -126,7 +130,10 @@ class UserPlan:
             fields["expires"] = expires.isoformat()
         if (document := _policy_of(key)) is not None:
             fields["policy"] = json.loads(parse(marked(document), "identity").text)
-        self.keys[name] = PlannedKey(name if of_root else key.parent, fields, key.status in ("on", "enabled"), of_root)
+        user = name if of_root else key.parent
+        if external is not None:
+            user, fields["external"] = self._plan_external(external), encode_user(external)
+        self.keys[name] = PlannedKey(user, fields, key.status in ("on", "enabled"), of_root)
 
     def _plan_groups(self) -> None:
         for name, group in self.export.groups.items():
@@ -134,15 +141,12 @@ class UserPlan:
                 remedy = "`mc admin group enable` enables it"
                 self.notes[f"rights of group {name}"] = f"it is disabled, so its members may do nothing; {remedy}"
 
-    def _name_external(self) -> None:
-        """MinIO also stores the policies of each sign-in by OpenID Connect. Only a name of LDAP has a `=`."""
-        export = self.export
-        for name, policies in {**export.user_policies, **export.group_policies, **export.external}.items():
-            if "=" in name and policies and name not in export.users and name not in export.groups:
-                remedy = f"give it {', '.join(policies)} in the setting ldap.policies"
-                self.losses[name] = f"a user or group of LDAP; {remedy}"
-            elif name in export.external:
-                self.notes[name] = f"a user or group of {_EXTERNAL}"
+    def _plan_external(self, user: ExternalUser) -> str:
+        """The name of the user's stand-in."""
+        self.stand_ins.setdefault(stand_in_name(user), StandIn("User", stand_in_path(user)))
+        if isinstance(user, WebUser):
+            self.claimed[stand_in_name(user)] = user.policies
+        return stand_in_name(user)
 
     def _withhold_keys(self) -> None:
         """If a list of policies or of members cannot be read, it may have any policy or any user."""

@@ -119,6 +119,7 @@ def server(
         Path(yaml.certs_dir) if yaml.certs_dir else certs_dir or (Path(config_dir, "certs") if config_dir else None)
     )
     buckets, certificate = default_buckets(variables), _certificate(certs_dir, variables)
+    values |= settings.given_authorities(Path(certificate[0]).parent if certificate else certs_dir)
     steps, parity = _steps(variables, apply_file), given_parity(variables)
     paths = cluster_folders(given)
     for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None

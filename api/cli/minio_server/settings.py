@@ -21,6 +21,7 @@ WELL_KNOWN_KEY = Credentials("minioadmin", "minioadmin")
 """The root key of a new cluster whose variables name none. Applications that were written for MinIO rely on it."""
 
 _APPLIED_FILE = "variables.applied"
+_CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
 
@@ -76,11 +77,17 @@ def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any
 
 def find_certificate(folder: Path | None) -> tuple[str, str] | None:
     """The files of the certificate and the key in a folder, by default MinIO's. Raises Refused (BadKeys)."""
-    folder = (folder or Path(os.path.expanduser("~/.minio/certs"))).absolute()
+    folder = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute()
     certificate, key = files = str(folder / _CERTIFICATE), str(folder / _KEY)
     if os.path.exists(certificate) != os.path.exists(key):
         raise Refused("BadKeys", f"{folder} must have both {_CERTIFICATE} and {_KEY}, or neither")
     return files if os.path.exists(key) else None
+
+
+def given_authorities(folder: Path | None) -> dict[str, Any]:
+    """The setting for the folder `CAs` among the certificates, unless that folder is empty."""
+    authorities = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute() / "CAs"
+    return {"outbound.ca_folder": str(authorities)} if any(authorities.glob("*")) else {}
 
 
 def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:

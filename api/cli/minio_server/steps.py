@@ -25,7 +25,10 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
                     continue
                 client.send_json("POST", "/targets", target | {"name": name}).body()
             except Refused as error:
-                raise Refused(error.code, f"the MINIO_NOTIFY_ variables of {name}: {error.message}") from error
+                message = f"the MINIO_NOTIFY_ variables of {name}: {error.message}"
+                if error.code != "LevelTooLow":  # the level of an upgraded server rises only after its start
+                    raise Refused(error.code, message) from error
+                say(f"warning: {message}")
 
 
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:

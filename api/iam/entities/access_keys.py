@@ -12,17 +12,19 @@ from dataclasses import replace
 
 import msgspec
 
+from api.access.external import LEVEL, ExternalUser, encode_user, is_stand_in, stand_in_path
 from api.access.policies.document import Policy
 from api.iam.entities import shown
-from api.iam.protocol.arns import arn, arn_of, invalid
+from api.iam.protocol.arns import arn, arn_of, invalid, new_id
 from api.iam.protocol.authorization import Resource, refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import members, time
+from api.iam.protocol.rights import ALL_RIGHTS
 from api.s3.protocol.xml import element, group
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.identity import Credentials, random_credentials
-from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey, RemoveAccessKey
-from metaraft.protocol.iam.model import AccessKey, Entity
+from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey, CreateUser, RemoveAccessKey
+from metaraft.protocol.iam.model import AccessKey, Entity, User
 from metaraft.protocol.iam.queries import GetIdentity, ListAccessKeys
 
 
@@ -40,17 +42,17 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
 
     async def find() -> Resource:
         nonlocal is_other
+        given = await _rights_of_external(request, owner) if gives and is_stand_in(owner.name) else ()
         try:
             found = await request.peek(ListAccessKeys(owner))
         except Refused as error:
             if error.code != "NoSuchEntity":
                 raise
             is_other = bool(access_key) and await _exists(request, access_key)
-            return Resource(arn("user", owner.account, "/", owner.name), {})
+            return Resource(arn("user", owner.account, "/", owner.name), {}, given)
         is_own_key = access_key in {key.access_key for key in found.keys}
         is_other = bool(access_key) and not is_own_key and await _exists(request, access_key)
-        given: Sequence[Policy] = ()
-        if gives:
+        if gives and not is_stand_in(owner.name):
             gate, call = request.services.gate, request.call
             caller = (await gate.caller(call)).caller
             is_own = found.user.name == caller.facts.get("aws:username")
@@ -61,6 +63,13 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
     await request.decide(find)
     if is_other:
         raise Refused("NoSuchEntity", f"The Access Key with id {access_key[:128]} cannot be found.")
+
+
+async def _rights_of_external(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
+    """What a key of an external user gives beyond the caller's rights. Its groups may have any policy."""
+    principal = await request.services.gate.caller(request.call)
+    is_limited = principal.caller.key_policy is not None or principal.caller.session_policies
+    return () if principal.external and principal.user_name == stand_in.name and not is_limited else ALL_RIGHTS
 
 
 async def _exists(request: IamRequest, access_key: str) -> bool:
@@ -88,9 +97,24 @@ async def create_access_key(request: IamRequest) -> str:
     return group("AccessKey", shown.access_key(stored, made.secret_key))
 
 
-async def add_key(request: IamRequest, owner: Entity, key: AccessKey) -> AccessKey:
-    """Authorize and add a key. Returns it with its expiry, which is no later than the caller's."""
+async def add_key(
+    request: IamRequest, owner: Entity, key: AccessKey, external: ExternalUser | None = None
+) -> AccessKey:
+    """Authorize and add a key. Returns it with its expiry, which is no later than the caller's.
+
+    `external` is the user for whom the `owner` stands in, unless that is the caller. A missing stand-in is created.
+    """
     await _authorize(request, owner, gives=True)
+    if owner.name == request.call.principal.user_name:
+        external = external or request.call.principal.external
+    if external is not None:
+        await request.services.meta.require_level(LEVEL, "An access key for a user of LDAP or an issuer")
+        user = User(owner.name, new_id("user"), owner.name, "", account=owner.account, path=stand_in_path(external))
+        with suppress_refused("EntityAlreadyExists"):
+            await request.commit(CreateUser(user))
+        key = msgspec.structs.replace(key, external=encode_user(external))
+    elif is_stand_in(owner.name):  # such a key would outlive the person's entry in the directory
+        raise invalid("this user stands for a person of LDAP or an issuer, who creates keys after signing in")
     expires_ms = min(filter(None, (key.expires_ms, await _own_expiry_ms(request))), default=0)
     key = msgspec.structs.replace(key, expires_ms=expires_ms)
     await request.commit(AddAccessKey(key, owner.account))
@@ -120,8 +144,10 @@ async def list_access_keys(request: IamRequest) -> str:
     """ListAccessKeys."""
     owner = _owner(request)
     await _authorize(request, owner)
-    found = await request.read(ListAccessKeys(owner))
-    keys, end = request.page(found.keys, lambda key: key.access_key)
+    found: tuple[AccessKey, ...] = ()
+    with suppress_refused(*["NoSuchEntity"] if is_stand_in(owner.name) else []):  # the first key creates a stand-in
+        found = (await request.read(ListAccessKeys(owner))).keys
+    keys, end = request.page(found, lambda key: key.access_key)
     return members("AccessKeyMetadata", [shown.access_key(key) for key in keys]) + end
 
 

@@ -4,18 +4,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from api.access.external import WebUser, stand_in_name
+from api.access.external import WebUser, decode_user, encode_user, stand_in_name, web_user
 from api.access.policies.condition_keys import Claim
 from api.iam.entities.aws_policies import OF_MINIO
 from api.iam.external.rights import Rights
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.oidc import OidcConfig
-
-_KEPT_CLAIMS = """
-    aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname phone_number
-    picture preferred_username profile scope sub upn website
-"""
-"""The claims that policies see as `jwt:CLAIM`."""
+from metaraft.protocol.iam.commands import ChangeAccessKey
+from metaraft.protocol.iam.queries import ListAccessKeys
 
 _USUAL_BYTES_MAX = 1200
 """Of more claims, a session keeps only those that its policies use, so that it fits into a cookie (chosen)."""
@@ -24,19 +20,12 @@ _USER_BYTES_MAX = 4096
 """Each request carries the user in its session token (chosen)."""
 
 
-def web_user(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
-    """The user with these verified claims. An empty claim is left out, because it would match as a prefix of all."""
-    kept = {name: value for name, value in claims if value and name in _KEPT_CLAIMS.split()}
-    name = str(kept.get("email") or kept.get("preferred_username") or kept["sub"])[:128]
-    return WebUser(str(kept["iss"]), str(kept["aud"]), str(kept["sub"]), name, tuple(policies), tuple(kept.items()))
-
-
 async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
     """The user for a new session. Raises Refused (AccessDenied), Unavailable."""
     user = web_user(claims, await _claimed_policies(rights, config.policy_claim, claims) if config.policy_claim else ())
     await add_rights(rights, user, [config])
     if len(msgspec.json.encode(user.claims)) > _USUAL_BYTES_MAX:
-        used = set[str]().union(*(one.policy.condition_keys for one in rights.policies))
+        used = {key.replace("aws:groups", "jwt:groups") for one in rights.policies for key in one.policy.condition_keys}
         dropped = tuple(name for name, value in user.claims if len(str(value)) > 100 and f"jwt:{name}" not in used)
         kept = tuple(claim for claim in user.claims if claim[0] not in dropped)
         user = msgspec.structs.replace(user, claims=kept, dropped=dropped)
@@ -44,7 +33,24 @@ async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...])
         raise Refused(
             "AccessDenied", f"your policies' names and the claims that they use exceed {_USER_BYTES_MAX} bytes"
         )
+    await _update_keys(rights, user)
     return user
+
+
+async def _update_keys(rights: Rights, user: WebUser) -> None:
+    """Only a sign-in shows that the issuer has changed a user's rights. The user's access keys then follow."""
+
+    def lasting(one: WebUser) -> object:
+        return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
+
+    meta, query = rights.meta, ListAccessKeys(rights.rest_on("user", stand_in_name(user)))
+    with suppress_refused("NoSuchEntity"):
+        for key in (await meta.read(query, deadline=rights.deadline)).keys:
+            if key.external and isinstance(old := decode_user(key.external), WebUser) and lasting(old) != lasting(user):
+                with suppress_refused("NoSuchAccessKey"):
+                    await meta.commit(
+                        ChangeAccessKey(key.access_key, external=encode_user(user)), deadline=rights.deadline
+                    )
 
 
 async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig]) -> None:

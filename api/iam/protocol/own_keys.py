@@ -28,8 +28,11 @@ def with_own_keys(principal: Principal, facts: Facts) -> Caller:
     caller, calls = principal.caller, {*facts.get(CALL, ())}
     is_main_key = principal.access_key == caller.facts.get("aws:username")
     is_covered = calls <= _OF_MAIN_KEY if is_main_key else calls & _OF_EVERY_KEY
+    if principal.external and principal.session and not calls:  # a sign-in, as to the console
+        is_covered = True
     is_evading = not calls and "svc:durationseconds" in caller.condition_keys  # a key of IAM never expires
     if is_evading or not (is_covered and caller.identity_policies):
         return caller
-    own = Attached("the rights of every user", compiled(_DOCUMENT, "identity"))
+    document = _DOCUMENT.replace("${aws:username}", principal.user_name) if principal.external else _DOCUMENT
+    own = Attached("the rights of every user", compiled(document, "identity"))
     return replace(caller, identity_policies=(*caller.identity_policies, own))

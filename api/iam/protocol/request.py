@@ -82,8 +82,7 @@ class IamRequest:
     @property
     def own_name(self) -> str:
         """The name of the user who sent it. Raises Refused (ValidationError) if it is a role or the operator."""
-        name = self.caller.facts.get("aws:username")
-        if not isinstance(name, str):
+        if not (name := self.call.principal.user_name):
             raise invalid("Must specify userName when calling with non-User credentials")
         return name
 

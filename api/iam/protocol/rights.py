@@ -27,6 +27,8 @@ _DECIDED_BY_CALLS = frozenset(action for action in ACTIONS if action.startswith(
 
 _ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*", "Resource": "*"}}', "identity")
 
+ALL_RIGHTS = (EVERYTHING, _ADMINISTRATION)
+
 
 def freed_by(*policies: Policy) -> list[Policy]:
     """What somebody may get when these policies no longer apply: everything if one denies something, and the actions of
@@ -35,7 +37,7 @@ def freed_by(*policies: Policy) -> list[Policy]:
     is_aimed = any(
         cluster_actions_in(each.written_actions) or each.actions <= CLUSTER_ACTIONS for each in denials if each.actions
     )
-    return [EVERYTHING, _ADMINISTRATION] if is_aimed else [EVERYTHING] if denials else []
+    return [*ALL_RIGHTS] if is_aimed else [EVERYTHING] if denials else []
 
 
 def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:

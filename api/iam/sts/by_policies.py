@@ -14,7 +14,7 @@ from api.iam.sts.web_identity import FETCH_S, Issuers, discover, fetch, user_inf
 from api.iam.sts.without_role import longest_session_s, own_session_policies
 from api.s3.protocol.xml import element
 from cluster.errors import Refused
-from cluster.oidc import OidcConfig
+from cluster.oidc import OidcConfig, role_name
 
 
 async def assume_policies(request: IamRequest, issuers: Issuers, *, like_minio: bool) -> str:
@@ -37,7 +37,7 @@ async def _verified(request: IamRequest, issuers: Issuers) -> tuple[OidcConfig, 
     """No two of these issuers have the same audience, so the token decides unless `RoleArn` names an issuer."""
     token = request.text("WebIdentityToken" if request.action.endswith("WebIdentity") else "Token")
     role = request.given.get("RoleArn", "").rpartition("/")[2]
-    named = [one for one in issuers.giving_policies if one.policies and one.role_name == role]
+    named = [one for one in issuers.giving_policies if one.policies and role in map(role_name, one.audiences)]
     refusals = []
     for config in named or issuers.giving_policies:
         try:

@@ -273,8 +273,9 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
     description: str | None = None
     policy: str | None = None
     sealed_secret: bytes | None = None
+    external: str | None = None
 
-    added: ClassVar = {"sealed_secret": 4}
+    added: ClassVar = {"sealed_secret": 4, "external": 5}
     level_min, heavy, grows = 2, False, False
 
 

@@ -143,11 +143,11 @@ def _no_such_key(name: str) -> Failed:
 
 
 def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> Result:
-    """Change the status, expiry, description, policy or secret of an access key."""
+    """Change the status, expiry, description, policy, secret or external user of an access key."""
     key = _find_key(writer, command.access_key)
     if key is None:
         return _no_such_key(command.access_key)
-    names = ("active", "expires_ms", "description", "policy", "sealed_secret")
+    names = ("active", "expires_ms", "description", "policy", "sealed_secret", "external")
     values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
     after = msgspec.structs.replace(key, **values)
     reason = invalid_key(msgspec.structs.replace(after, used=None), writer.state.level)

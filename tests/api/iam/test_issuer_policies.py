@@ -126,6 +126,19 @@ async def test_the_console_signs_in_at_minios_address_with_claims_of_user_info(i
         assert await rights(await assume(cluster, token_of(issuer.url), WebIdentityAccessToken="access")) == "GET"
 
 
+async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_is_removed(issuer):
+    issuer.claims["policy"] = "readwrite"
+    async with cluster_for(issuer) as cluster:
+        await sign_in(ann := Person(cluster), issuer, issuer.url.rstrip("/"))
+        await ann.done("ListAccessKeys")
+        made = (await ann.done("CreateAccessKey"))["AccessKey"]
+        assert await rights(key := Client(cluster, made["AccessKeyId"], made["SecretAccessKey"])) == "GET PUT"
+        await assume(cluster, token_of(issuer.url, policy="readonly"))
+        assert await rights(key) == "GET"
+        await cluster.call("DELETE", f"/users/{made['UserName']}", app=cluster.apps.operator)
+        assert await rights(key) == ""
+
+
 def test_settings_that_leave_the_rights_in_doubt_are_refused():
     url = "http://login_1:8080/"
     assert invalid_oidc(found := sections(url, CLIENT_SECRET="hush")) is None

@@ -3,7 +3,8 @@
     AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python access.py http://127.0.0.1:9001
 
 The issuer `Example Login` signs in a member of the group `storage`, and the configured role `admins` is missing.
-With a name and a password after the URL, the program only signs that administrator in by LDAP.
+With a name and a password after the URL, the program only signs that administrator in by LDAP, and then by
+the issuer, which gives policies.
 TRILITH_PICTURES names a folder for screenshots.
 """
 
@@ -140,7 +141,7 @@ def sign_in_by_issuer(root: Visitor, ann: Visitor) -> None:
 
 
 def sign_in_by_ldap(url: str, name: str, password: str) -> None:
-    """A wrong password, the right one, and then the root key."""
+    """A wrong password, the right one, the issuer, and then the root key."""
 
     def submit(fields: dict[str, str]) -> None:
         for label, text in fields.items():
@@ -158,6 +159,12 @@ def sign_in_by_ldap(url: str, name: str, password: str) -> None:
         user.go("keys")
         user.press("Show them")
         assert user.field("Access key").input_value().startswith("ASIA")
+        user.press("Sign out")
+        user.press(BUTTON)
+        user.press("New key")
+        user.press("I have stored it")
+        user.see("Deactivate")
+        look(user, "external-keys")
         user.press("Sign out")
         user.press("Use an access key")
         submit({"Access key": ROOT[0], "Secret key": ROOT[1]})

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from chaos.harness.processes import Roles
+from cluster.config import S3Config
 from cluster.local.create import Shape
 from cluster.oidc import OidcConfig
 from tests.api.iam.issuer import running_issuer
@@ -47,6 +48,9 @@ def test_a_browser_manages_access_and_signs_in_by_an_issuer() -> None:
 
 
 @pytest.mark.clients
-def test_a_browser_signs_in_by_ldap(tmp_path) -> None:
-    with Slapd(tmp_path) as slapd:
-        visit("bob", PASSWORD, ldap=slapd.config())
+def test_a_browser_signs_in_by_ldap_and_by_a_claim(tmp_path) -> None:
+    with Slapd(tmp_path) as slapd, running_issuer() as issuer:
+        issuer.claims = {"sub": "17", "email": "ann@example.com", "policy": "readwrite"}
+        as_minio = {"policy_claim": "policy", "redirect_url": "../oauth_callback", "label": "Example Login"}
+        section = OidcConfig(issuer=issuer.url, audiences=("files",), client_id="files", **as_minio)
+        visit("bob", PASSWORD, ldap=slapd.config(), oidc=(section,), s3=S3Config(like_minio=True))

@@ -326,6 +326,7 @@ FIELDS_OF_4 = {
 }
 
 FIELDS_OF_5 = {
+    "ChangeAccessKey": ["external"],
     "AccessKey": ["external"],
     "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
     "PutObject": ["original"],

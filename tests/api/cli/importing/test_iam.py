@@ -11,6 +11,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
+from api.access.external import decode_user
 from api.access.policies.minio import ADMINISTRATOR
 from api.cli.importing.iam_export import Export, ExportedKey, read_export
 from api.cli.importing.iam_plan import UserPlan
@@ -83,7 +84,7 @@ ASSETS: dict[str, Any] = {
         "LDAP0123456789": {
             "parent": "uid=ann,dc=min,dc=io",
             "secretKey": "ldap-secret",
-            "claims": {"ldapUser": "uid=ann,dc=min,dc=io"},
+            "claims": {"ldapUser": "uid=ann,dc=min,dc=io", "ldapUsername": "ann"},
             "status": "on",
         },
     },
@@ -125,12 +126,8 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
         line = [str(export), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
         done = CliRunner().invoke(main, ["import", "iam", *line])
         found = json.loads(done.stdout)
-        assert found["created"] == {"users": 4, "keys": 5, "groups": 1, "policies": 2}, found
-        assert set(found["left_out"]) == {
-            "key LDAP0123456789",
-            "uid=dillon,dc=min,dc=io",
-            "user a user",
-        }
+        assert found["created"] == {"users": 6, "keys": 6, "groups": 1, "policies": 2}, found
+        assert set(found["left_out"]) == {"user a user"}
         assert done.exit_code == 8
         with S3Client(access) as root:
             root.call("PUT", "/box").body()
@@ -152,7 +149,7 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
         assert refused.value.code == "InvalidAccessKeyId"
         again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
         assert set(again["created"].values()) == {0}
-        assert len(again["existing"]) == 12
+        assert len(again["existing"]) == 15
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
         await trio.to_thread.run_sync(test, access, operator)
@@ -274,3 +271,17 @@ def test_other_files_are_refused_without_showing_their_content(tmp_path: Path) -
             read_export(path)
         assert "987654321" not in refused.value.message
         assert "secret" not in refused.value.message.replace("secretKey", "")
+
+
+def test_dns_keep_their_policies_and_keys_of_an_issuer_keep_their_claims():
+    claims = {"iss": "https://login", "sub": "17", "aud": ["account"], "azp": "files", "email": "a@x"}
+    export = Export(
+        keys={"app": ExportedKey("hash", "the-secret", claims=claims)},
+        group_policies={"cn=ä,dc=x": ("readonly",), "CN=\\c3\\a4, dc=x": ("writeonly",)},
+        external={"hash": ("readonly",)},
+        unreadable={"policies of group cn=b,dc=x": "damaged"},
+    )
+    plan = UserPlan(export, "root", datetime.now(UTC))
+    assert [one.policies for one in plan.stand_ins.values()] == [("readonly", "writeonly"), None, ()]
+    user = decode_user(plan.keys["app"].fields["external"])
+    assert (user.audience, user.name, user.policies) == ("files", "a@x", ("readonly",))

@@ -211,9 +211,9 @@ def test_an_incomplete_root_key_does_not_fall_back_to_the_default():
 
 
 def test_unused_variables_are_named_without_their_values():
-    given = {"REGION": "eu", "LICENSE": "hush", "NOTIFY_REDIS_ENABLE": "on", "EMPTY": ""}
-    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_REDIS_ENABLE\n" in run(**given)
-    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_REDIS_ENABLE, MINIO_REGION;" in run("up d", **given)
+    given = {"REGION": "eu", "LICENSE": "hush", "NOTIFY_MQTT_ENABLE": "on", "EMPTY": ""}
+    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_MQTT_ENABLE\n" in run(**given)
+    assert "not used: MINIO_LICENSE, MINIO_NOTIFY_MQTT_ENABLE, MINIO_REGION;" in run("up d", **given)
 
 
 def test_settings_and_the_certificate_come_and_go_with_their_sources():
@@ -223,6 +223,8 @@ def test_settings_and_the_certificate_come_and_go_with_their_sources():
     Path("certs/public.crt").touch()
     assert "private.key" in run("server d -S certs", code=1)
     Path("certs/private.key").touch()
+    Path("certs/CAs").mkdir()
+    Path("certs/CAs/ldap.crt").touch()
     ldap = {"SERVER_ADDR": "ldap:636", "USER_DN_SEARCH_BASE_DN": "ou=a,dc=x;ou=b,dc=x", "LOOKUP_BIND_DN": "cn=s"}
     ldap = {f"IDENTITY_LDAP_{name}": value for name, value in (ldap | {"LOOKUP_BIND_PASSWORD": "hush"}).items()}
     run("server d -S certs", REGION_NAME="eu", DOMAIN="minio", COMPRESSION_ENABLE="on", **ldap)
@@ -230,6 +232,7 @@ def test_settings_and_the_certificate_come_and_go_with_their_sources():
     assert (now.s3.region, now.s3.domains, now.compress) == ("eu", ("minio", "s3.localhost"), True)
     assert (now.ldap.urls, now.ldap.user_bases) == (("ldaps://ldap:636",), ("ou=a,dc=x", "ou=b,dc=x"))
     assert not Path("d", FILE_NAME).stat().st_mode & 0o077, "it has the password"
+    assert Path(now.outbound.ca_folder).samefile("certs/CAs")
     assert Path(now.api[0].tls_cert).samefile("certs/public.crt")
     run()
     assert config() == before

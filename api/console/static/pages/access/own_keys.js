@@ -58,7 +58,7 @@ function OfUser({ session }) {
     <section class="card">
       <h2>Access keys of ${session.name}</h2>
       <${Waiting} loaded=${keys}>${(found) => (found ? html`
-        <p class="soft">Give each program a key of its own. To replace the key of this session, sign in with another one first.</p>
+        <p class="soft">Give each program a key of its own.${found.some((one) => one.AccessKeyId === session.access_key) && " To replace the key of this session, sign in with another one first."}</p>
         <ul class="keys">${found.map((entry) => html`
           <${Key} key=${entry.AccessKeyId} entry=${entry} isCurrent=${entry.AccessKeyId === session.access_key} onChange=${keys.reload} onRemove=${() => setDialog({ remove: entry.AccessKeyId })} />
         `)}</ul>
@@ -76,10 +76,10 @@ function OfUser({ session }) {
   `;
 }
 
-function Temporary({ session }) {
+function Temporary({ session, children }) {
   const [keys, setKeys] = useState(null);
   return html`
-    <header class="title"><h1>My keys</h1></header>
+    ${children ?? html`<header class="title"><h1>My keys</h1></header>`}
     <section class="card">
       <h2>Temporary credentials</h2>
       <p class="soft">They give an S3 client the rights of ${session.role ? "your role" : "the user"} <strong>${session.role ?? session.name}</strong> until ${fullTime(session.expires_s * 1000)}, even if you sign out.</p>
@@ -93,6 +93,12 @@ function Temporary({ session }) {
   `;
 }
 
+// A user of LDAP or an issuer has access keys only where the cluster allows that.
+function OfExternal({ session }) {
+  const hasKeys = useLoaded(loadKeys, []).data;
+  return html`<${Temporary} session=${session} children=${hasKeys && html`<${OfUser} session=${session} />`} />`;
+}
+
 const OfRoot = ({ session }) => html`
   <header class="title"><h1>My keys</h1></header>
   <section class="card">
@@ -102,4 +108,4 @@ const OfRoot = ({ session }) => html`
   </section>
 `;
 
-export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role || session.dn || session.issuer ? Temporary : OfUser} session=${session} /></main>`;
+export const OwnKeys = ({ session }) => html`<main><${session.root ? OfRoot : session.role ? Temporary : session.dn || session.issuer ? OfExternal : OfUser} session=${session} /></main>`;
