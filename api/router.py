@@ -3,8 +3,9 @@
 The path does not decide, so a bucket may have any name that S3 allows. Requests of IAM and STS are forms without a
 path. MinIO's admin API recognizes its own calls.
 
-`Authorization: Bearer` or `Basic` selects the native dialect. Everything else goes to S3: requests with a signature in
-the header or the query (even an incomplete one), forms, preflights, and all requests to a host that names a bucket.
+`Authorization: Bearer`, `Basic` or `Trilith` selects the native dialect. Everything else goes to S3: requests with an
+AWS signature in the header or the query (even an incomplete one), forms, preflights, and all requests to a host that
+names a bucket.
 There is one exception. Clients such as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1). So a
 request without credentials goes to the native dialect if it has one of that dialect's paths and methods.
 
@@ -28,7 +29,7 @@ from api.s3.protocol.address import bucket_of_host
 from api.s3.website import WebsiteDialect
 from cluster.errors import TrilithError
 
-_NATIVE_SCHEMES = frozenset({"basic", "bearer"})
+_NATIVE_SCHEMES = frozenset({"basic", "bearer", "trilith"})
 _NATIVE_PATHS = frozenset({b"objects", b"buckets"})
 """First segments of the native dialect's paths."""
 

@@ -1,4 +1,5 @@
 """Authenticates requests of the native dialect: `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
+The command sends a signature instead (`api.http.signatures`).
 
 The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
 wrong key is refused even where none is needed, and never treated as an anonymous request.
@@ -10,16 +11,19 @@ those of the root key must not administer the cluster.
 import base64
 import binascii
 import hmac
+from collections.abc import Callable
 
-from api.access.keyring import Keyring
+from api.access.keyring import Keyring, KnownKey
 from api.access.principal import ANONYMOUS, Principal
+from api.access.signed_requests import as_signed, require_recent
 from api.admission.places import current_ticket
 from api.http.messages import Notes, Request
+from api.http.signatures import CHALLENGE, SCHEME, RequestKey, parse_authorization
 from cluster.errors import Refused
 
 SESSION_HEADER = "x-amz-security-token"
 
-CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', 'Bearer realm="trilith"')
+CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', CHALLENGE, 'Bearer realm="trilith"')
 """WWW-Authenticate of each 401 (RFC 9110 11.6.1). Each is a header of its own, because Java's client reads only the
 first scheme of a value."""
 
@@ -39,34 +43,50 @@ class Authenticator:
         """
         if authorization is None:
             return ANONYMOUS
-        access_key, _, secret = pair(authorization).partition(":")
-        given = secret.encode()
+        return (await self._key(*_given_key(authorization), deadline, trace_id, notes)).principal
 
-        def matches(right: str) -> bool:
-            return hmac.compare_digest(given, right.encode())
+    async def sender(self, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+        """Authenticate a request, and wait for its place. Returns the principal, the request to handle, and the key of
+        the body if that was encrypted. Raises as `authenticate`, and Refused (RequestTimeTooSkewed, InvalidHeader)."""
+        authorization = request.headers.get("authorization")
+        if authorization is not None and authorization.startswith(SCHEME):
+            return await self._signer(authorization, request)
+        principal = ANONYMOUS
+        if authorization is not None:
+            principal = (await self._key_or_role(*_given_key(authorization), request)).principal
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, principal)
+        return principal, request, None
 
+    async def _signer(self, authorization: str, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+        if (parsed := parse_authorization(authorization)) is None:
+            raise Refused("InvalidCredentials", "the signature in the Authorization header is malformed")
+        claim, given = parsed
+        target = (request.path + b"?" + request.query).decode("latin-1")
+
+        def matches(secret: str) -> bool:
+            return hmac.compare_digest(given, claim.signature(secret, request.method, target, request.headers))
+
+        known = await self._key_or_role(claim.access_key, matches, request)
+        require_recent(claim)
+        if (ticket := current_ticket.get()) is not None:
+            await ticket.enter(request, known.principal)
+        key = RequestKey(known.secret, claim.nonce)
+        return known.principal, as_signed(request, claim, key), key if claim.content == "encrypted" else None
+
+    async def _key(
+        self, access_key: str, matches: Callable[[str], bool], deadline: float, trace_id: str, notes: Notes | None
+    ) -> KnownKey:
         known = await self._keyring.match(access_key, matches, deadline=deadline, trace_id=trace_id)
         if notes is not None and self._keyring.is_cached(access_key):
             notes.access_key = access_key
         if known is None:
             raise _refused()
-        return known.principal
+        return known
 
-    async def sender(self, request: Request) -> Principal:
-        """The principal of a request, once the request has its place. Raises as `authenticate`."""
-        authorization, token = request.headers.get("authorization"), request.headers.get(SESSION_HEADER)
-        if authorization is not None and token is not None:
-            principal = await self._role(authorization, token, request)
-        else:
-            principal = await self.authenticate(
-                authorization, deadline=request.deadline, trace_id=request.request_id, notes=request.notes
-            )
-        if (ticket := current_ticket.get()) is not None:
-            await ticket.enter(request, principal)
-        return principal
-
-    async def _role(self, authorization: str, token: str, request: Request) -> Principal:
-        access_key, _, secret = pair(authorization).partition(":")
+    async def _key_or_role(self, access_key: str, matches: Callable[[str], bool], request: Request) -> KnownKey:
+        if (token := request.headers.get(SESSION_HEADER)) is None:
+            return await self._key(access_key, matches, request.deadline, request.request_id, request.notes)
         try:
             known = await self._keyring.open_session(
                 access_key, token, deadline=request.deadline, trace_id=request.request_id
@@ -74,11 +94,11 @@ class Authenticator:
         except Refused as error:
             raise Refused("InvalidCredentials", error.message) from None
         request.notes.access_key = access_key
-        if not hmac.compare_digest(secret.encode(), known.secret.encode()):
+        if not matches(known.secret):
             raise _refused()
         if known.principal.session is None or not known.principal.session.has_own_rights:
             raise Refused("InvalidCredentials", "this API accepts temporary credentials only of a role or of a sign-in")
-        return known.principal
+        return known
 
 
 def pair(authorization: str) -> str:
@@ -100,6 +120,12 @@ def pair(authorization: str) -> str:
             raise Refused(
                 "InvalidCredentials", "the Authorization header is neither 'Bearer ACCESS:SECRET' nor HTTP Basic"
             )
+
+
+def _given_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
+    """The access key in an Authorization header, and a function that compares a secret with the header's secret."""
+    access_key, _, given = pair(authorization).partition(":")
+    return access_key, lambda secret: hmac.compare_digest(given.encode(), secret.encode())
 
 
 def _refused() -> Refused:

@@ -72,10 +72,10 @@ def login(
 
 
 def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
-    """Ask before a secret goes to another machine without TLS. Raises Refused (NotConfirmed)."""
+    """Ask before objects go to another machine without TLS. Raises Refused (NotConfirmed)."""
     if plain := [url for url in map(urlsplit, urls) if url.scheme == "http" and not is_loopback(url.hostname or "")]:
         places = shown(", ".join(url.geturl() for url in plain))
-        say(f"warning: this login and later commands send your secret key unencrypted to {places}")
+        say(f"warning: later commands connect unencrypted to {places}, so others can read and change the responses")
         if not yes:
             confirm("nothing was sent; use https://, or give --yes on a network that you trust")
 

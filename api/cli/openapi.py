@@ -20,4 +20,6 @@ def openapi(api: str, directory: str | None, endpoint: str | None) -> None:
     trilith openapi operator > operator.json
     """
     with (client_of if api == "rest" else operator_client)(directory, endpoint) as client:
+        if api == "rest":
+            client.learn_server()  # an earlier release takes a signed request for this path for a request of S3
         click.echo(msgspec.json.format(b"".join(client.call("GET", "/openapi.json").pieces())))

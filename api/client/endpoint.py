@@ -5,8 +5,8 @@
 3. The profile of `trilith login` that `--profile` or TRILITH_PROFILE names.
 4. The folder TRILITH_DIR, or `./data` if it has a cluster.
 5. AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with the keys of the environment. That
-   endpoint may be another store, which must not receive the secret key: the client first checks that Trilith answers
-   there. Without a default profile, commands that use the operator port prefer 7.
+   endpoint may be another store, so the client first checks that Trilith answers there.
+   Without a default profile, commands that use the operator port prefer 7.
 6. The default profile.
 7. The cluster that this user has started on this host, or that a systemd service runs, if there is only one. The
    command then prints its folder.
@@ -76,6 +76,8 @@ class Access:
     """The class of the objects that the client writes."""
     fallbacks: tuple[str, ...] = ()
     """Further endpoints of the same cluster, for the time in which `endpoint` fails."""
+    is_internal: bool = False
+    """Set for a host's own processes, which do not load the library that encrypts bodies."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -149,7 +151,7 @@ def _chosen_directory(option: str | None) -> Path:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
     if started:
-        _say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
+        say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
     return started[0] if started else folder
 
 
@@ -165,7 +167,7 @@ def _needs_shell(profile: str) -> Refused:
     )
 
 
-def _say_once(text: str) -> None:
+def say_once(text: str) -> None:
     """Print a line on standard error, once for each command."""
     context = click.get_current_context(silent=True)
     if context is not None and text not in (said := context.meta.setdefault(__name__, set())):
@@ -200,8 +202,8 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         if url and _leads_to(url.partition(",")[0], endpoint, config):
             access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
         elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
-            _say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
-    return replace(access, directory=folder)
+            say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
+    return replace(access, directory=folder, is_internal=False)
 
 
 def find_remote(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
@@ -233,9 +235,9 @@ def _of_profile(name: str, *, operator: bool) -> Access:
     profile = profiles.read(name)
     if not profiles.requested():
         if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
-            _say_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
+            say_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
         elif len(profiles.names()) > 1 or known_clusters.known():
-            _say_once(f"using the profile {name} (--profile or --dir names another cluster)")
+            say_once(f"using the profile {name} (--profile or --dir names another cluster)")
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
     ca_file = str(profiles.authority_file(name)) if profile.has_authority else None
     access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
@@ -313,7 +315,9 @@ def local(config: Config, endpoint: str) -> Access:
             certificate = ssl.PEM_cert_to_DER_cert(first)
         except (OSError, ValueError) as error:
             raise Refused("BadCertificate", f"{file} holds no certificate: {error}") from error
-    return checked_keys(Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate), "the root key")
+    return checked_keys(
+        Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True), "the root key"
+    )
 
 
 def require_endpoint(endpoint: str) -> str:

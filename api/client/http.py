@@ -20,6 +20,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from html import unescape
 from typing import Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
@@ -28,10 +29,12 @@ import msgspec
 
 from api.client.endpoint import Access, how_to_start
 from api.client.failover import Server, connect_any, limit_sending, note_failure
+from api.client.signing import Signer
+from api.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
 from api.native.schema import ErrorBody
 from api.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.outside_proxy import Proxy
 from cluster.outside_tls import outside_context
 from cluster.ports import is_loopback
@@ -40,6 +43,7 @@ PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
 _TIMEOUT_S = 90.0  # the longest silence on a connection; the server's own timeouts are shorter
 _BACKOFF = Backoff(0.25, 10.0)
+_ADAPTATIONS_MAX = 3  # behind one URL, hosts may differ in their clocks and releases
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -59,7 +63,8 @@ class Response:
 
     body_bytes_max = math.inf
 
-    def __init__(self, response: http.client.HTTPResponse) -> None:
+    def __init__(self, response: http.client.HTTPResponse, key: RequestKey | None = None) -> None:
+        self._key = key if ENCRYPTED in response.headers else None
         self.status = response.status
         self.headers = response.headers
         self._response = response
@@ -84,13 +89,16 @@ class Response:
             raise Unavailable("BrokenBody", f"the download was interrupted {left} bytes before its end")
 
     def body(self) -> bytes:
-        """The whole body of a document. Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`."""
+        """The whole body of a document. Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`, Corrupt."""
         pieces, size = [], 0
         for piece in self.pieces():
             pieces.append(piece)
             if (size := size + len(piece)) > self.body_bytes_max:
                 raise Unavailable("BadAnswer", f"the response has more than {self.body_bytes_max} bytes")
-        return b"".join(pieces)
+        try:
+            return b"".join(pieces) if self._key is None else self._key.decrypt(b"".join(pieces))
+        except ValueError:
+            raise Corrupt("BadAnswer", "the response was changed on its way from the server") from None
 
     def arrived(self) -> bytes:
         """The next bytes of a stream, as soon as there are any. Empty if the stream has ended or broken."""
@@ -122,6 +130,7 @@ class Client:
     ) -> None:
         self.endpoint = access.endpoint
         self._access = access
+        self._signer = Signer(access)
         self.encryption = dict(access.encryption)
         self.storage_class = {"x-amz-storage-class": access.storage_class} if access.storage_class else {}
         self._timeout_s = timeout_s
@@ -201,7 +210,10 @@ class Client:
         for attempt in itertools.count(1):
             is_patient = body is not None and not (repeatable and attempt == 1 < self._attempts)
             try:
-                return self._once(method, target, sent, body, size, is_patient=is_patient)
+                return self._attempt(
+                    partial(self._once, method, target, sent, body, size, is_patient=is_patient, presigned=presigned),
+                    may_resend=repeatable or body is None,
+                )
             except (Unavailable, OutcomeUnknown) as error:
                 self.close()
                 if self._server is not None:
@@ -226,18 +238,28 @@ class Client:
                 raise
         raise AssertionError("the last attempt returns or raises")
 
+    def learn_server(self) -> None:
+        """Adapt to the clock and the release of the object port, before a request that cannot be sent twice."""
+        with suppress_refused("AccessDenied"):
+            self.call("GET", "/buckets", query={"limit": "1"}).body()
+
+    def _attempt(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
+        """Send a request, and send it again if the server needs another form of authentication."""
+        for _ in range(_ADAPTATIONS_MAX * may_resend):
+            with contextlib.suppress(_Adapted):
+                return send()
+        try:
+            return send()
+        except _Adapted as adapted:
+            raise adapted.args[0] from None
+
     def _headers_for(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
         """The headers that all attempts of a request have."""
         sent = {**self.encryption, **self.storage_class, **given}
         _refuse_bad_headers(sent)
         if method not in ("GET", "HEAD"):
             sent.setdefault("amz-sdk-invocation-id" if presigned else "Idempotency-Key", secrets.token_hex(16))
-        if presigned:
-            return sent | {"Host": _host_of(self._access.endpoint)}
-        sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
-        if self._access.session_token:
-            sent["X-Amz-Security-Token"] = self._access.session_token
-        return sent
+        return sent | {"Host": _host_of(self._access.endpoint)} if presigned else sent
 
     def attempts_for(self, error: TrilithError) -> int:
         """How often a request is tried if it ends with this error. Another machine that refuses connections gets one
@@ -270,20 +292,20 @@ class Client:
         size: int | None,
         *,
         is_patient: bool,
+        presigned: bool,
     ) -> Response:
         try:
             connection = self._connected()
             limit_sending(connection.sock, is_patient=is_patient)
-            line, sent = target, self.sign(method, target, headers)
+            line, has_body = target, body is not None and size != 0
+            sent, key = (headers, None) if presigned else self._authenticate(method, target, headers, has_body=has_body)
             if self._proxy is not None and urlsplit(self.endpoint).scheme == "http":  # HTTPS goes through a tunnel
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
             connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
-            for name, value in ({"Host": self.host} | sent).items():
+            for name, value in (
+                {"Host": self.host} | sent | _framing(method, 0 if body is None else size, key)
+            ).items():
                 connection.putheader(name, value)
-            if body is not None and size is None:
-                connection.putheader("Transfer-Encoding", "chunked")
-            elif body is not None or method in ("PUT", "POST"):
-                connection.putheader("Content-Length", str(size or 0))
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
             way_out = f"; {how_to_start(folder)}" if (folder := self._access.directory) else ""
@@ -294,7 +316,7 @@ class Client:
         whole = True
         if body is not None:
             try:
-                whole = _send(connection, body(), size)
+                whole = _send(connection, body(), size, key)
             except _Lost as error:
                 whole, lost = False, error.__cause__
             except Refused:  # of the source, which may be another server
@@ -308,17 +330,21 @@ class Client:
             if method in ("GET", "HEAD") or not whole:  # an incomplete body is never stored
                 raise Unavailable("ConnectionLost", message) from error
             raise OutcomeUnknown("ConnectionLost", message) from error
-        response = Response(received)
+        response = Response(received, key)
         if response.status >= 300:
             refusal = self.error_of(method, target, response)
             if body is not None or not received.isclosed():  # either side may have unread bytes
                 self.close()
+            if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt(self.endpoint, response.headers):
+                raise _Adapted(refusal)
             raise refusal
         return response
 
-    def sign(self, _method: str, _target: str, headers: dict[str, str]) -> dict[str, str]:
-        """Return the headers for one attempt. A subclass that signs each attempt overrides this method."""
-        return headers
+    def _authenticate(
+        self, method: str, target: str, headers: dict[str, str], *, has_body: bool
+    ) -> tuple[dict[str, str], RequestKey | None]:
+        """The headers for one attempt, and the key if the body must be encrypted."""
+        return self._signer.sign(self.endpoint, method, target, headers, has_body=has_body)
 
     def tls_context(self) -> ssl.SSLContext:
         """The context for a new connection by HTTPS."""
@@ -445,13 +471,30 @@ def _host_of(endpoint: str) -> str:
     return host if port == _DEFAULT_PORTS[urlsplit(endpoint).scheme] else f"{host}:{port}"
 
 
+class _Adapted(Exception):
+    """The server has refused a signature, and the signer has adapted to that server. The argument is the refusal."""
+
+
 class _Lost(Exception):
     """The connection failed while a body was sent, as opposed to an unreadable source."""
 
 
-def _send(connection: http.client.HTTPConnection, source: Source, size: int | None) -> bool:
+def _framing(method: str, size: int | None, key: RequestKey | None) -> dict[str, str]:
+    if size is None:
+        return {"Transfer-Encoding": "chunked"}
+    return {"Content-Length": str(size + TAG_BYTES * bool(key))} if size or method in ("PUT", "POST") else {}
+
+
+def _send(connection: http.client.HTTPConnection, source: Source, size: int | None, key: RequestKey | None) -> bool:
     """Send a body; False if the server responded before its end. Raises _Lost, Refused."""
-    left = size
+    left, encryptor = size, None if key is None else key.cipher().encryptor()
+
+    def send(piece: bytes) -> None:
+        try:
+            connection.send(b"%x\r\n%b\r\n" % (len(piece), piece) if size is None else piece)
+        except OSError as error:
+            raise _Lost from error
+
     while left is None or left > 0:
         try:
             piece = source.read(PIECE_BYTES if left is None else min(PIECE_BYTES, left))
@@ -461,20 +504,15 @@ def _send(connection: http.client.HTTPConnection, source: Source, size: int | No
             break
         if _has_response(connection):
             return False
-        _send_piece(connection, b"%x\r\n%b\r\n" % (len(piece), piece) if left is None else piece)
+        send(piece if encryptor is None else encryptor.update(piece))
         left = None if left is None else left - len(piece)
-    if left is None:
-        _send_piece(connection, b"0\r\n\r\n")
-    elif left:
+    if left:
         raise Refused("FileChanged", f"the file became {left} bytes shorter while it was read")
+    if encryptor is not None:
+        send(encryptor.finalize() + encryptor.tag)
+    if size is None:
+        send(b"")  # the last chunk
     return True
-
-
-def _send_piece(connection: http.client.HTTPConnection, piece: bytes) -> None:
-    try:
-        connection.send(piece)
-    except OSError as error:
-        raise _Lost from error
 
 
 def _has_response(connection: http.client.HTTPConnection) -> bool:

@@ -60,6 +60,7 @@ def _guesser() -> Callable[[str], tuple[str | None, str | None]]:
 
 def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
     """Store standard input, whose length is unknown; without retries."""
+    client.learn_server()
     meter.start(target.key, None)
     # read1 does not wait until a slow pipe has filled the buffer.
     source = _Metered(cast(BufferedReader, sys.stdin.buffer).read1, meter)

@@ -11,7 +11,7 @@ import re
 import time
 from collections.abc import Mapping
 from email.message import Message
-from typing import Any
+from typing import Any, override
 from urllib.parse import quote, unquote
 
 from api.client.endpoint import Access
@@ -48,7 +48,7 @@ class S3Client(Client):
         return self._access.access_key
 
     def rest(self) -> Client:
-        """A client of the REST API with the same keys. The endpoint must be Trilith, because it gets the secret key."""
+        """A client of the REST API with the same keys."""
         return Client(self._access)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
@@ -57,12 +57,17 @@ class S3Client(Client):
         self.server = response.headers.get("Server", "")
         return response
 
+    @override
+    def _authenticate(
+        self, method: str, target: str, headers: dict[str, str], *, has_body: bool
+    ) -> tuple[dict[str, str], None]:
+        return self.sign(method, target, headers), None
+
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""
         sent = {name.lower(): value for name, value in headers.items()}
         for name in [name for name in sent if name.startswith(_QUOTED)]:
             sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))
-        sent.pop("authorization", None)  # `Client` has put the secret key itself there
         if (key := sent.pop("idempotency-key", None)) is not None:
             sent["amz-sdk-invocation-id"] = key
         sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")

@@ -35,7 +35,7 @@ class Offers:
     async def get(self, request: Request) -> Response:
         """The pages for the `bucket` and the `prefix` in the query. Raises Refused (NoSuchBucket), Unavailable."""
         query, pages = parse_query(request.query), []
-        call = Call(await self.authenticator.sender(request), request.deadline, request.request_id)
+        call = Call((await self.authenticator.sender(request))[0], request.deadline, request.request_id)
         facts = common_facts(request, time.time()) | {"s3:prefix": query.get("prefix", "")}
         bucket, context = ObjectName(query.get("bucket", ""), ""), Context(request.client, lambda: facts)
         for page, actions in _NEEDS_ONE_OF.items():

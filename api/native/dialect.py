@@ -120,14 +120,14 @@ class NativeDialect:
         return error_response(error, request_id)
 
     async def _answer(self, request: Request) -> Response:
-        headers = request.headers
         route = match_path(request.path)
         methods = self.table[route.target] if route is not None else {}
         if route is not None and route.target == "transactions":
             return await self._transaction(request)
         if request.method in methods:
             request.notes.action = methods[request.method][0]
-        principal = await self._authenticator.sender(request)
+        principal, request, _ = await self._authenticator.sender(request)
+        headers = request.headers
         if route is None or request.method not in methods:
             return self._without_route(request, principal, methods)
         request.notes.operation = f"rest:{request.method} {route.target}"
@@ -176,7 +176,7 @@ class NativeDialect:
                     raise
                 return replace(error_response(error, request.request_id), status=403)
         else:
-            principal = await self._authenticator.sender(request)
+            principal, request, _ = await self._authenticator.sender(request)
             context = Context(request.client, partial(common_facts, request, time.time()))
         if request.method not in methods or principal.kind == "anonymous":
             return self._without_route(request, principal, methods)

@@ -6,6 +6,7 @@ import msgspec
 
 from api.access.bearer import CHALLENGES
 from api.http.messages import Request, Response
+from api.http.signatures import SERVER_TIME
 from api.native.schema import ErrorBody
 from cluster.errors import Kind, Refused, TrilithError
 
@@ -93,6 +94,7 @@ _DETAIL_HEADERS = (
     ("content_range", "content-range"),
     ("allow", "allow"),
     ("delete_marker", "x-delete-marker"),
+    ("server_time", SERVER_TIME),
     ("version_id", "x-version-id"),
 )
 

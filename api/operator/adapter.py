@@ -25,6 +25,7 @@ from api.access.authority import Authority
 from api.access.call import Call
 from api.access.principal import ANONYMOUS, Context, common_facts
 from api.http.messages import Request, Response, parse_query
+from api.http.signatures import ENCRYPTED, RequestKey
 from api.native.headers import known_parameters
 
 ANY_METHOD = ["*"]
@@ -38,6 +39,8 @@ class OperatorRequest(TrioRequest):
 
     principal = ANONYMOUS
     administers = False
+    key: RequestKey | None = None
+    """Set if the body was encrypted. The response is then encrypted too, because it may have a new secret."""
 
     def __init__(self, message: Request) -> None:
         # Werkzeug would route `get` as `GET`, and `//status` as `/status`.
@@ -164,11 +167,13 @@ class AdaptedQuart(QuartTrio):
 
     async def respond(self, message: Request) -> Response:
         """The response to a request. An exception without an error handler is raised."""
-        async with self.request_context(OperatorRequest(message)) as context:
+        async with self.request_context(received := OperatorRequest(message)) as context:
             response = await self.full_dispatch_request(context)
         assert isinstance(response, OperatorResponse), "views and error handlers return this application's responses"
         headers = tuple((name.lower(), value) for name, value in response.headers)
         body = await response.get_data(as_text=False)
+        if received.key is not None and body and response.status_code < 300:
+            return Response(response.status_code, (*headers, (ENCRYPTED, "true")), received.key.encrypt(body))
         return replace(response.source, status=response.status_code, headers=headers, body=body)
 
     def create_url_adapter(self, request: BaseRequestWebsocket | None) -> MapAdapter | None:

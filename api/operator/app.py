@@ -61,7 +61,7 @@ def operator_app(
         message = request.message
         if is_exempt is not None and await is_exempt(message):
             return
-        request.principal = await authenticator.sender(message)
+        request.principal, request.message, request.key = await authenticator.sender(message)
         request.principal.note(message.notes)
         operation = operation_of(app.view_functions.get(request.endpoint or ""))
         action = "" if operation is None else operation.action

@@ -210,4 +210,4 @@ class Roles:
         node = self.config.api[api]
         keys = identity.read_credentials(self.config.path(self.config.identity.credentials))
         listen = node.operator_listen if operator else node.object_listen
-        return Access(f"http://{listen}", keys.access_key, keys.secret_key)
+        return Access(f"http://{listen}", keys.access_key, keys.secret_key, directory=self.folder)

@@ -129,7 +129,7 @@ async def test_unauthenticated_clients_get_a_challenge_for_each_scheme() -> None
     async with running_cluster() as cluster, served(cluster) as access:
         for url in (f"{access.endpoint}/objects/k", f"{access.endpoint}/buckets"):
             headers = await trio.to_thread.run_sync(challenge, url)
-            assert [value.split()[0] for value in headers] == ["Basic", "Bearer"]
+            assert [value.split()[0] for value in headers] == ["Basic", "Trilith", "Bearer"]
 
 
 def challenge(url: str) -> list[str]:

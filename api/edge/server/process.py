@@ -155,7 +155,7 @@ def _health(path: bytes, upstream: Upstream) -> Response:
 def _error_response(name: str, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
     """An error of the edge itself, in the dialect of the request."""
     scheme = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")[0].lower()
-    if scheme in (b"basic", b"bearer"):
+    if scheme in (b"basic", b"bearer", b"trilith"):
         return native.error_response(error, request_id)
     path, is_head = scope["raw_path"].decode("latin-1"), scope["method"] == "HEAD"
     response = s3.error_response(error, request_id, name, path, head=is_head)

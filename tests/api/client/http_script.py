@@ -8,6 +8,10 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from api.http.ports import PORTS_PATH
+from api.http.signatures import Decryption, RequestKey, parse_authorization
+
+SECRETS = ("SK", "root-secret")
+"""The secret keys that the server knows."""
 
 
 @dataclass
@@ -29,6 +33,15 @@ class Seen:
     def target(self) -> str:
         """The target in the request line."""
         return self.head.decode().split(" ")[1]
+
+    @property
+    def signed_with(self) -> str:
+        """`ACCESS:SECRET` of the key that has signed the request, or empty."""
+        if (parsed := parse_authorization(self.header("Authorization"))) is None:
+            return ""
+        claim, given = parsed
+        request = self.head.decode().split(" ")[0], self.target, {name: self.header(name) for name in claim.names}
+        return next(f"{claim.access_key}:{one}" for one in SECRETS if claim.signature(one, *request) == given)
 
 
 type Step = Callable[[socket.socket, Seen], None]
@@ -125,7 +138,15 @@ def listening_on(sock: socket.socket, seen: Seen) -> None:
 
 
 def read_body(sock: socket.socket, seen: Seen) -> None:
-    """Read the request's body into `seen`."""
+    """Read the request's body into `seen`, and decrypt it."""
+    _read_raw_body(sock, seen)
+    parsed = parse_authorization(seen.header("Authorization"))
+    if parsed and parsed[0].content == "encrypted":
+        decryption = Decryption(RequestKey(seen.signed_with.partition(":")[2], parsed[0].nonce).cipher())
+        seen.body = decryption.feed(seen.body) + decryption.end()
+
+
+def _read_raw_body(sock: socket.socket, seen: Seen) -> None:
     if seen.header("Transfer-Encoding") == "chunked":
         raw = b""
         while not raw.endswith(b"0\r\n\r\n"):

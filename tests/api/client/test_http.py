@@ -57,7 +57,7 @@ def test_a_refused_request_is_retried_with_the_same_idempotency_key() -> None:
     assert [seen.body for seen in script.seen] == [b"abc"] * 3
     assert len({seen.header("Idempotency-Key") for seen in script.seen}) == 1
     assert script.seen[0].header("Idempotency-Key") != ""
-    assert script.seen[0].header("Authorization") == "Bearer AK:SK"
+    assert script.seen[0].signed_with == "AK:SK"
     assert pauses == [2, 2]
 
 
@@ -336,7 +336,7 @@ def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> 
     with scripted(ours, answering(200)) as script:
         with Client(Access(script.endpoint, "AK", "SK", confirmed=False)) as client:
             assert client.call("GET", "/buckets").status == 200
-        assert [seen.header("Authorization") for seen in script.seen] == ["", "Bearer AK:SK"]
+        assert [seen.signed_with for seen in script.seen] == ["", "AK:SK"]
 
 
 def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) -> None:

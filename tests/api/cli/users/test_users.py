@@ -46,7 +46,7 @@ def test_a_generated_key_is_shown_once() -> None:
             done = trilith(script, "add", "ann")
         assert done.exit_code == 0
         assert script.seen[0].target == "/users"
-        assert script.seen[0].header("Authorization") == "Bearer ROOT:root-secret"
+        assert script.seen[0].signed_with == "ROOT:root-secret"
         body = sent(script)
         assert set(body) == {"name", "access_key", "secret_key", "id"}
         assert (len(body["access_key"]), len(body["secret_key"]), len(body["id"])) == (20, 40, 64)

@@ -1,0 +1,134 @@
+"""The command signs its requests: no secret is on the wire, and nothing can be changed on the way."""
+
+import base64
+import io
+import json
+import time
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from api.client import signing
+from api.client.endpoint import Access
+from api.client.http import Client
+from cluster.errors import Refused
+from tests.api.cli.served import commands
+from tests.api.client.http_script import answering, error, scripted
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import SECRET, running_cluster
+from tests.seeded import random_bytes
+
+OBJECT = "/buckets/default/objects/a"
+EARLIER_RELEASE = answering(
+    401, error("InvalidCredentials"), headers='WWW-Authenticate: Bearer realm="trilith"\r\nConnection: close\r\n'
+)
+
+
+@asynccontextmanager
+async def relayed(endpoint, capture, change=bytes):
+    """The URL of a relay, which appends both directions to `capture`, and passes requests through `change`."""
+
+    async def copy(source, sink, change):
+        with suppress(trio.BrokenResourceError):
+            async for piece in source:
+                capture.extend(piece)
+                await sink.send_all(change(piece))
+            await sink.send_eof()
+
+    async def relay(near):
+        port = int(endpoint.rpartition(":")[2])
+        async with await trio.open_tcp_stream("127.0.0.1", port) as far, trio.open_nursery() as both:
+            both.start_soon(copy, near, far, change)
+            both.start_soon(copy, far, near, bytes)
+
+    async with trio.open_nursery() as nursery:
+        (listener,) = await nursery.start(partial(trio.serve_tcp, relay, 0, host="127.0.0.1"))
+        yield f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
+        nursery.cancel_scope.cancel()
+
+
+async def call(access, method, content=None, **options):
+    def send():
+        with Client(access, attempts=1) as client:
+            body = None if content is None else lambda: io.BytesIO(content)
+            return client.call(method, OBJECT, body=body, **options).body()
+
+    return await trio.to_thread.run_sync(send)
+
+
+async def test_a_capture_of_the_commands_has_no_secret(tmp_path):
+    capture, file, key = bytearray(), tmp_path / "file", tmp_path / "key"
+    file.write_bytes(random_bytes(100_000))
+    key.write_bytes(bytes(range(32)))
+    async with (
+        commands() as (trilith, cluster),
+        served(cluster, operator=True) as access,
+        relayed(trilith.environment["AWS_ENDPOINT_URL"], capture) as objects,
+        relayed(access.endpoint, capture) as operator,
+    ):
+        await trilith("put", str(file), "default/a ü+%2F", "--customer-key", str(key), "--endpoint", objects)
+        await trilith("ls", "default/a ü", "--endpoint", objects)
+        user = await trilith("user", "add", "ann", "--json", "--endpoint", operator)
+        edge = await trilith("edge", "add", "far", "--origin", objects, "--json", "--endpoint", operator)
+    assert all(line in capture for line in (b"PUT /buckets/", b"-customer-key:", b"POST /users", b"POST /edges"))
+    texts = (SECRET, json.loads(user.stdout)["secret_key"], json.loads(edge.stdout)["token"])
+    for secret in (*map(str.encode, texts), key.read_bytes(), file.read_bytes()[:30]):
+        assert not any(form in capture for form in (secret, base64.b64encode(secret), secret.hex().encode()))
+
+
+async def test_a_request_that_was_changed_on_its_way_has_no_effect():
+    changes = [
+        (b"PUT ", b"DELETE ", "InvalidCredentials"),
+        (b"objects/a", b"objects/b", "InvalidCredentials"),
+        (b"objects/a", b"objects/a?version=null", "InvalidCredentials"),
+        (b"idempotency-key: ", b"idempotency-key: 0", "InvalidCredentials"),
+        (b":encrypted:", b":plain:", "InvalidCredentials"),
+        (b":encrypted:", b":", "InvalidCredentials"),
+        *((b"Length: 19", b"Length: %d" % length, "BadDigest") for length in (0, 16, 18)),
+        (b"\r\n\r\n", b"\r\n\r\nx", "BadDigest"),
+    ]
+    async with running_cluster() as cluster, served(cluster) as access:
+
+        async def put(old, new):
+            async with relayed(access.endpoint, bytearray(), lambda piece: piece.replace(old, new)) as url:
+                try:
+                    await call(replace(access, endpoint=url), "PUT", b"new", size=3)
+                except Refused as refusal:
+                    return refusal.code
+
+        await call(access, "PUT", b"")  # chunked, with only the tag
+        for old, new, code in changes:
+            assert await put(old, new) == code, new
+        assert await call(access, "GET") == b""
+        assert await put(b"Host: ", b"x-copy-source: default/a\r\nHost: proxy\r\nX-Forwarded-Host: ") is None
+        assert await call(access, "GET") == b"new"
+
+
+async def test_an_old_signature_is_refused_and_a_client_with_a_wrong_clock_adapts(monkeypatch):
+    monkeypatch.setattr(signing, "time", SimpleNamespace(time=lambda: time.time() - 3600))
+    async with running_cluster() as cluster, served(cluster) as access:
+        with pytest.raises(Refused) as raised:
+            await call(access, "PUT", b"once", repeatable=False)
+        assert raised.value.code == "RequestTimeTooSkewed"
+        await call(access, "PUT", b"again")
+        assert await call(access, "GET") == b"again"
+
+
+def test_a_claim_to_be_an_earlier_release_does_not_get_the_secret_without_tls():
+    with scripted(EARLIER_RELEASE) as script, Client(Access(script.endpoint, "AK", "SK")) as client:
+        with pytest.raises(Refused, match="TRILITH_SEND_SECRET=1"):
+            client.call("GET", "/buckets")
+        assert [seen.signed_with for seen in script.seen] == ["AK:SK"]
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(monkeypatch, tmp_path, is_local):
+    monkeypatch.setenv(signing.SEND_SECRET, "" if is_local else "1")
+    with scripted(EARLIER_RELEASE, answering(200)) as script:
+        with Client(Access(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)) as client:
+            client.send_json("POST", "/users", {})
+        assert (script.seen[1].header("Authorization"), script.seen[1].body) == ("Bearer AK:SK", b"{}")
