@@ -21,7 +21,6 @@ from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.journal.segments import Owner, read_incarnation, replay_all
 from metaraft.mending.isolation import isolated
 from metaraft.mending.logs import Position
-from metaraft.mending.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
 from metaraft.mirror.drive import reason_of
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.reader import Mirror, find_mirrors
@@ -29,6 +28,7 @@ from metaraft.mirror.writer import Notes, read_notes, write_notes
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.inspect import FORMAT_KEY, check_cluster, walk_rows
+from metaraft.storage.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
 
 NO_DAMAGE = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
 """Errors that say nothing about the content of a file."""

@@ -19,11 +19,11 @@ from metaraft.mending.diagnosis import DatabaseFacts, JournalFacts
 from metaraft.mending.install import DRAFT, commit, write_journal
 from metaraft.mending.logs import Position, join
 from metaraft.mending.rebuild import Built, Database, Remains, Route
-from metaraft.mending.stamp import Stamp, database_of, inode_of, read_stamp, write_stamp
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended
 from metaraft.storage.database import ORIGIN_INDEX
 from metaraft.storage.quarantine import is_quarantined
+from metaraft.storage.stamp import Stamp, database_of, inode_of, read_stamp, write_stamp
 
 _log = get_logger("metaraft")
 

@@ -40,12 +40,12 @@ from metaraft.mending.isolation import isolated
 from metaraft.mending.logs import Position
 from metaraft.mending.mend import Examined, mend, rewrite_database
 from metaraft.mending.rebuild import UNWRITABLE
-from metaraft.mending.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp
 from metaraft.mirror.drive import HANG_S
 from metaraft.protocol.addresses import local_slots, remembered, with_members
 from metaraft.protocol.messages import Mended
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_reason
+from metaraft.storage.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp
 
 LOOK_S = 5.0
 """How long an ordinary start waits for other drives than the member's own (chosen)."""

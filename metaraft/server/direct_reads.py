@@ -9,12 +9,14 @@ Its database is not offered:
 
 import os
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Annotated
 
 import msgspec
+import trio
 
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
@@ -52,7 +54,9 @@ class DirectReads:
     ) -> None:
         self._store = store
         self._directory = directory
-        self._lock_table = None if has_server(directory) else store.lock_table
+        self._has_server = has_server(directory)
+        self._readers: list[TransferStream] = []
+        self._offering = trio.Lock()
         self._writer = NoticeWriter(slot, incarnation)
         self._callers = callers
         self._bytes_max = direct_bytes_max(limits)
@@ -111,14 +115,28 @@ class DirectReads:
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""
         self._callers.refuse_chunk_daemons(request)
-        if self._notice is None or self._lock_table is None or not stream.passes_files:
-            raise Refused("NotDirect", "direct reads need shared memory, a local file system and a Unix socket")
-        found = (self._directory / DATA_FILE).stat()
-        offer = Offer(os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino))
-        await stream.send_response(encode(offer))
-        await stream.send_file(self._notice.file)
-        await stream.send_file(self._lock_table)
-        await stream.wait_closed()
+        async with self._offering:
+            self._readers.append(stream)
+        try:
+            table = self._store.lock_table
+            if self._notice is None or table is None or self._has_server or not stream.passes_files:
+                raise Refused("NotDirect", "direct reads need shared memory, a local file system and a Unix socket")
+            found = (self._directory / DATA_FILE).stat()
+            offer = Offer(os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino))
+            await stream.send_response(encode(offer))
+            await stream.send_file(self._notice.file)
+            await stream.send_file(table)
+            await stream.wait_closed()
+        finally:
+            self._readers.remove(stream)
+
+    @asynccontextmanager
+    async def withdrawn(self) -> AsyncIterator[None]:
+        """Disconnect all readers. They get the database again after this context, in which its file may be replaced."""
+        async with self._offering:
+            for stream in self._readers:
+                stream.close()
+            yield
 
     def check_readers(self) -> None:
         """Release what readers have held that died; until then the database could reuse no page."""

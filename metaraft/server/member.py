@@ -55,6 +55,7 @@ from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_MAX
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
+from metaraft.server.compaction import Compaction
 from metaraft.server.direct_reads import DirectReads
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_assigned
@@ -175,6 +176,7 @@ class Member:
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
         )
+        self.compaction = Compaction(config, self._directory, self.store, self.journal, self._direct)
         self._fetcher = SnapshotFetcher(self._directory, self.journal, cluster_id=config.cluster_id, call=self._call)
         self.mirror = MirrorKeeper(
             config,
@@ -187,6 +189,7 @@ class Member:
 
     def close(self) -> None:
         """Close journal and database, once `run` has ended."""
+        self.compaction.close()
         self.store.close()
         self.journal.close()
 
@@ -262,6 +265,7 @@ class Member:
                 nursery.start_soon(copy_registry, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)
                 nursery.start_soon(self.mirror.run)
+                nursery.start_soon(self.compaction.run, self.ready_loop.applier)
                 nursery.start_soon(self._fetcher.run)
                 nursery.start_soon(self._membership_sync.run)
                 task_status.started(listening)
@@ -346,7 +350,9 @@ class Member:
     async def _tend(self) -> None:
         """Each second: preallocate, check the free space, exchange notes and reports, compare rows, and cut the log."""
         while True:
-            await in_thread(self._tend_files)
+            async with self.compaction.lock:
+                await in_thread(self._tend_files)
+            self.compaction.maybe_start()
             if not self._has_quorum() or self._reports.refusal is not None:
                 note_activity()
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._own_report()
@@ -476,11 +482,14 @@ class Member:
         )
         needed_from = partial(self._retention.cut_below, journal, allowance, self.mirror.needed_index)
         highest = min(applied, self.mirror.kept_for_copies(space.free, allowance.most))
+        if self.compaction.needed_index is not None:
+            highest = min(highest, self.compaction.needed_index)
         if now < self._cut_at or journal.bytes_from(min(needed_from(), highest)) >= journal.bytes:
             return
         self._cut_at = now + CUT_EVERY_S
         with failing_disk():
-            durable = await trio.to_thread.run_sync(self.store.sync)
+            async with self.compaction.lock:
+                durable = await trio.to_thread.run_sync(self.store.sync)
         self.ready_loop.cut(min(needed_from(), highest, durable))  # a hold may have begun meanwhile
 
     # ---- requests of clients

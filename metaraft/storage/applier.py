@@ -14,8 +14,8 @@
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -196,6 +196,8 @@ class Applier:
         self._is_read = False  # since the last transaction ended
         self._entries_max = SLICE_ENTRIES_MAX
         self._disk_full = False
+        self._is_in_slice = False
+        self._resumed: trio.Event | None = None
         self.commit = database.applied
         """Highest index that may be applied."""
         self.applied = database.applied
@@ -221,6 +223,18 @@ class Applier:
             self._read_to = max(self._read_to, index)
             self._wake()
 
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """A context in which no transaction is open, and none begins."""
+        self._resumed = resumed = trio.Event()
+        try:
+            while self._is_in_slice:  # noqa: ASYNC110 - an event would cost time in each slice
+                await trio.sleep(OPEN_S / 10)
+            yield
+        finally:
+            self._resumed = None
+            resumed.set()
+
     def _wake(self) -> None:
         self._committed.set()
         if not self._wake_thread.is_set():
@@ -237,6 +251,9 @@ class Applier:
             if self._linger_s > 0 and max(self._hurry_to, lingered_to) <= self.applied and not gathered:
                 await self._linger()
                 lingered_to = self.commit
+            while self._resumed is not None:
+                await self._resumed.wait()
+            self._is_in_slice = True
             with failing_disk():
                 try:
                     await self._apply_slice()
@@ -244,6 +261,7 @@ class Applier:
                     if error.errno not in FULL:
                         raise
                     await self._on_full_disk(error)
+            self._is_in_slice = False
 
     async def _on_full_disk(self, error: OSError) -> None:
         """A slice did not fit: try half of it; with a single entry, wait."""

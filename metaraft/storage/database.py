@@ -135,6 +135,7 @@ class Store:
         self._lock = lock
         self._thread = DriveThread()
         self._limits = limits
+        self._scans: list[None] = []  # an item for each, because threads change a list atomically
         self._read_ahead = ReadAhead(env)
         self.map_bytes = int(env.info()["map_size"])
         """Less than `limits.map_bytes` if the process lacks the address space."""
@@ -262,6 +263,29 @@ class Store:
             os.close(self.lock_table)
         os.close(self._lock)
 
+    def exchange(self, other: "Store") -> None:
+        """Exchange files with a database that has equal rows, while neither applies. `other` is then only to be closed,
+        once `has_scans` is false. Blocking."""
+        self._env, other._env = other._env, self._env
+        self.lock_table, other.lock_table = other.lock_table, self.lock_table
+        self._read_ahead, self._room_end, self.map_bytes = other._read_ahead, other._room_end, other.map_bytes
+        self.scrub.continue_in(self._env, self._read_ahead)
+        self._publish()
+
+    @property
+    def has_scans(self) -> bool:
+        """Whether a `reader`, a `preview` or a `frozen` database is open."""
+        return bool(self._scans)
+
+    @contextlib.contextmanager
+    def _scan(self) -> Iterator[tuple[lmdb.Environment, "lmdb.Transaction[bytes]"]]:
+        self._scans.append(None)
+        try:
+            with errors(self._directory), (env := self._env).begin() as txn:
+                yield env, txn
+        finally:
+            self._scans.pop()
+
     def apply(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """`execute` and `commit`."""
         results = self.execute(entries)
@@ -380,12 +404,15 @@ class Store:
 
     def preview(self) -> Preview:
         """What is applied, to be continued in memory. The caller closes it. Raises Corrupt, OSError."""
-        return Preview(self._env, self._directory, self._limits, self._first_seats)
+        preview = Preview(self._env, self._directory, self._limits, self._first_seats)
+        self._scans.append(None)
+        preview.on_close = self._scans.pop
+        return preview
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:
         """The current rows, in a read transaction that lasts as long as the context; keep it short."""
-        with errors(self._directory), self._env.begin() as txn:
+        with self._scan() as (_, txn):
             yield LmdbReader(txn)
 
     def release_dead_readers(self) -> bool:
@@ -448,8 +475,8 @@ class Store:
     @contextlib.contextmanager
     def frozen(self) -> Iterator[FrozenDatabase]:
         """What is applied, to be copied. Other threads may apply and query meanwhile. Raises Corrupt, OSError."""
-        with errors(self._directory), self._env.begin() as txn, self._read_ahead:
-            yield FrozenDatabase(self._env, txn, self._directory, self._limits)
+        with self._scan() as (env, txn), self._read_ahead:
+            yield FrozenDatabase(env, txn, self._directory, self._limits)
 
 
 def _first_rows(

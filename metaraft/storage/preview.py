@@ -4,7 +4,7 @@ Apply is a pure function, so executing the entries in memory gives the same rows
 """
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import lmdb
@@ -26,6 +26,7 @@ class Preview:
     """One read transaction, and the entries up to `applied` on top of it. Methods raise Corrupt, OSError."""
 
     def __init__(self, env: lmdb.Environment, directory: Path, limits: Limits, initial_membership: Membership) -> None:
+        self.on_close: Callable[[], None] = lambda: None
         self._directory = directory
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
@@ -37,6 +38,7 @@ class Preview:
 
     def close(self) -> None:
         self._txn.abort()
+        self.on_close()
 
     def apply(self, entries: Iterable[Entry]) -> None:
         """Execute the entries that follow `applied`. Also raises UnknownMeaning."""

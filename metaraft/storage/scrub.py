@@ -78,6 +78,7 @@ class Scrub:
         self._read_ahead = read_ahead
         self._path = path
         self._lock = threading.Lock()  # held while a transaction becomes visible, or a piece begins or ends
+        self._reading = threading.Lock()
         self._index = index
         self._set_hash = set_hash
         self._tally = Tally()
@@ -94,10 +95,15 @@ class Scrub:
             self._index, self._set_hash = index, set_hash
             self._tally.changed(changes)
 
+    def continue_in(self, env: lmdb.Environment, read_ahead: ReadAhead) -> None:
+        """Read the next pieces from a database with equal rows. Blocks until the present piece has ended."""
+        with self._reading:
+            self._env, self._read_ahead = env, read_ahead
+
     def piece(self, seconds: float) -> bool:
         """Read on for so long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
         until = time.perf_counter() + seconds
-        with errors(self._path):
+        with self._reading, errors(self._path):
             with self._lock:
                 txn = self._env.begin()
                 self._tally.begin_piece()

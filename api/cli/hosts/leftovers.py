@@ -12,9 +12,9 @@ from cluster.config import Config
 from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from metaraft.members.folders import incarnation_of, lock_journal
-from metaraft.mending import stamp
 from metaraft.mirror import newer_state
 from metaraft.server import crash_marker
+from metaraft.storage import stamp
 
 END_S = 30.0
 """How long the former process may take to end (chosen)."""

@@ -25,6 +25,7 @@ from chunkd.store.contents import Replica, replicas
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.limits import KIB, MIB
+from metaraft.server import compaction
 
 
 class Faults:
@@ -136,6 +137,23 @@ class Faults:
         if removed.wait(12):
             WORLD.sleep(self._rng.uniform(0, 3 * drive.sync_s))
             self._without_power("power cut after a removal", [server])
+
+    def cut_in_compaction(self) -> None:
+        """Let the members compact their databases, and mostly cut the power while one switches to its copy."""
+        server, began, original = self._rng.choice(self._servers), threading.Event(), {**vars(compaction.Compaction)}
+
+        def switch_to(*arguments: object) -> None:
+            if WORLD.process.host is server.host:
+                began.set()
+            original["_switch_to"](*arguments)
+
+        replace(compaction, SETTLE_S=1.0)
+        replace(compaction.Compaction, _is_due=lambda _: True, _switch_to=switch_to)
+        has_begun = began.wait(12)
+        replace(compaction.Compaction, _is_due=original["_is_due"], _switch_to=original["_switch_to"])
+        if has_begun and self._rng.random() < 0.7:
+            WORLD.sleep(self._rng.uniform(0, 8 * server.drives[0].sync_s))
+            self._without_power("power cut in a compaction", [server])
 
     def cut_after_vote(self) -> None:
         """Cause an election, and cut the power of the first member that sends a vote."""

@@ -1,6 +1,7 @@
 """Direct reads beside members that are real processes. The reader's clock stands still, so that no test passes only
 because a notice is old."""
 
+import itertools
 import os
 import signal
 import sys
@@ -68,9 +69,9 @@ class World:
 
 
 @asynccontextmanager
-async def running(limits: Limits = SMALL, timings: Timings | None = None) -> AsyncIterator[World]:
+async def running(limits: Limits = SMALL, timings: Timings | None = None, program=None) -> AsyncIterator[World]:
     with cluster_folder(limits=limits, timings=timings) as config, processes_of(config) as processes:
-        processes.start(1, 2, 3)
+        processes.start(1, 2, 3, program=program)
         reader = DirectReader(config, identity(config), clock=lambda: 0.0)
         client = MetaClient(config, identity(config), direct=reader)
         async with client_of(config) as writer, trio.open_nursery() as nursery:
@@ -96,6 +97,22 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made(monkey
             await world.read()
         assert refused.value.code == "NoSuchKey"
         assert world.client.access_revision > 0
+
+
+async def test_no_read_uses_the_former_file_of_a_compacted_database() -> None:
+    always = "from metaraft.server import compaction as c; c.SETTLE_S = 0; c.Compaction._is_due = lambda _: True"
+    async with running(program=["-c", f"{always}; from metaraft.__main__ import main; main()"]) as world:
+        logs, numbers = [world.processes.config.path(f"{slot}.log") for slot in (1, 2, 3)], itertools.count()
+
+        async def compactions():
+            await world.write(data := b"%d" % next(numbers))
+            assert await world.read() == data
+            return min(log.read_text().count("database_compacted") for log in logs)
+
+        await world.wait_direct()
+        before = await compactions()
+        await until(compactions, lambda count: count >= before + 3)
+        await world.wait_direct()
 
 
 async def test_reads_share_the_row_of_a_bucket_only_while_it_is_current() -> None:

@@ -15,7 +15,6 @@ from cluster.mirror_folders import MirrorFolder
 from metaraft.backup.backup_file import finish
 from metaraft.journal.journal import Journal
 from metaraft.journal.records import RecordKind
-from metaraft.mending.stamp import read_stamp
 from metaraft.mending.start import mended_files, note_start, note_stop
 from metaraft.mirror import writer
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -25,6 +24,7 @@ from metaraft.raft.log import Entry
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
+from metaraft.storage.stamp import read_stamp
 from tests.metaraft.cluster import SMALL, cluster_folder
 
 

@@ -1,0 +1,114 @@
+"""A member gives the space of deleted rows back while it serves."""
+
+import errno
+import shutil
+from contextlib import closing
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from cluster.limits import KIB
+from metaraft.mending.start import note_start
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.server import compaction
+from metaraft.server.member import Member
+from metaraft.storage.stamp import database_of, read_stamp
+from tests.metaraft.cluster import SMALL, cluster_folder, identity, members_of, soon
+from tests.metaraft.metadata import put
+from tests.polling import until
+
+
+async def fill(client, count):
+    """Store the key `k`, and leave the free pages of so many deleted objects."""
+
+    async def commit(command):
+        await client.commit(command, deadline=soon())
+
+    await commit(CreateBucket("b", "o", Replicated(3)))
+    for make in (lambda key: put(key, bytes(4000)), lambda key: DeleteObject("b", key)):
+        async with trio.open_nursery() as nursery:
+            for number in range(count):
+                nursery.start_soon(commit, make(str(number)))
+    await commit(put("k", b"first"))
+    assert await read(client) == b"first"
+
+
+async def read(client):
+    return (await client.read(GetObject("b", "k"), deadline=soon())).version.body.data
+
+
+async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy(monkeypatch):
+    follow = compaction.Compaction._follow
+
+    async def follow_between_writes(self, copy):
+        await client.commit(put("other", b"during the copy"), deadline=soon())
+        await follow(self, copy)
+        await client.commit(put("k", b"last"), deadline=soon())
+
+    monkeypatch.setattr(compaction, "SETTLE_S", 0)
+    monkeypatch.setattr(compaction.Compaction, "_follow", follow_between_writes)
+    with cluster_folder(members=1, limits=replace(SMALL, preallocate_bytes=2048 * KIB)) as config:
+        async with members_of(config) as (members, client):
+            member, file = members.running[1], database_of(config.path("meta-1"))
+            await fill(client, 600)
+            before = file.stat().st_size
+            with member.store.reader() as former:
+                await until(lambda: member.store.used_bytes < 512 * KIB)
+                assert list(former.scan(b"", b"\xff"))
+            assert file.stat().st_size < before
+            await until(lambda: not file.with_name(compaction.FOLDER).exists())
+            assert await read(client) == b"last"
+            await client.commit(put("k", b"after"), deadline=soon())
+            await until(lambda: member.store.scrub.piece(1))
+            await members.stop(1)
+            await members.start(1)
+            assert await read(client) == b"after"
+
+
+async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_folder(monkeypatch):
+    images, moved = [], []
+
+    def with_image(step):
+        def run(*arguments):
+            images.append(shutil.copytree(folder, folder.with_name(f"image-{len(images)}")))
+            moved.append(read_stamp(folder).has_moved(folder))
+            step(*arguments)
+
+        return run
+
+    small = replace(SMALL, preallocate_bytes=512 * KIB, journal_segment_bytes=512 * KIB)
+    with cluster_folder(members=1, limits=small) as config:
+        async with members_of(config) as (members, client):
+            member, folder = members.running[1], config.path("meta-1")
+            note_start(folder)
+            await fill(client, 5)
+            wanted = member.store.facts().set_hash
+            with monkeypatch.context() as patched:
+                for name in ("sync_directory", "write_stamp"):
+                    patched.setattr(compaction, name, with_image(getattr(compaction, name)))
+                assert await member.compaction.compact(member.ready_loop.applier)
+        assert (moved, bool(read_stamp(folder).inode)) == ([False] * 5, True)
+        for image in images:
+            node = replace(config.member[0], directory=image.name)
+            with closing(Member(config, node, identity(config, node.name))) as started:
+                started.store.verify_rows()
+                assert started.store.facts().set_hash == wanted
+            assert not (image / "store" / compaction.FOLDER).exists()
+
+
+@pytest.mark.parametrize("step", ["copy_in_pieces", "write_stamp"])
+async def test_a_full_drive_only_costs_the_copy(monkeypatch, step):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    monkeypatch.setattr(compaction, step, fail)
+    with cluster_folder(members=1) as config:
+        async with members_of(config) as (members, client):
+            member = members.running[1]
+            assert not await member.compaction.compact(member.ready_loop.applier)
+            await fill(client, 0)
+            assert not config.path(f"meta-1/store/{compaction.FOLDER}").exists()
