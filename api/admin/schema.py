@@ -98,6 +98,17 @@ class CheckOutcome(msgspec.Struct, frozen=True):
     notes: tuple[str, ...]
 
 
+class LatestCheck(msgspec.Struct, frozen=True):
+    """The latest check that a host was asked for. It has no `request` if there was none. A check that has ended has an
+    `outcome` or an `error`."""
+
+    request: CheckRequest | None = None
+    began_ms: int = 0
+    running: bool = False
+    outcome: CheckOutcome | None = None
+    error: str = ""
+
+
 CHECK_EXITS: dict[CheckState, int] = {
     "ok": 0,
     "differences": CommandExit.INCOMPLETE,

@@ -10,10 +10,18 @@ from api.operator.schema import LateFailure
 from cluster.errors import OutcomeUnknown, Unavailable, WireError, from_wire
 
 
-def post_slow[T](access: Access, path: str, body: msgspec.Struct, shape: type[T], *, changes: bool) -> T:
+def post_slow[T](
+    access: Access,
+    path: str,
+    body: msgspec.Struct,
+    shape: type[T],
+    *,
+    changes: bool,
+    headers: dict[str, str] | None = None,
+) -> T:
     """The result. Raises as `Client.call`. If the request `changes` something, a lost connection is OutcomeUnknown."""
     with Client(access) as client:
-        response = client.send_json("POST", path, body)
+        response = client.send_json("POST", path, body, headers=headers)
         try:
             document = msgspec.json.decode(response.body(), type=dict[str, Any])
         except (Unavailable, msgspec.DecodeError) as error:

@@ -215,6 +215,8 @@ _OPERATOR_API = [
     Step("DELETE /targets/n", 204),
     Step("GET /backups/schedules", 200, '"schedules":[]'),
     Step("POST /checks", 400, "$.repair", {"repair": 7}),  # a check needs a cluster of real processes
+    Step("GET /checks", 200, '"running":false'),
+    Step("DELETE /checks", 204),
     Step("POST /declaration/plan", 200, '"changes":[', {"bucket": {"default": {"quota": "7GiB"}}}),
     Step("POST /declaration", 200, '"changes":[', {"bucket": {"default": {"quota": "7GiB"}}}),
     Step("GET /declaration", 200, "7GiB"),

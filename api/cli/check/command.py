@@ -16,13 +16,12 @@ from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
 from api.cli.check.counters import compare_counters
+from api.cli.check.remote import check_remotely, wait_for_latest
 from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say
 from api.cli.session import administer, operate
-from api.cli.slow_requests import post_slow
-from api.client.endpoint import Access
 from api.client.names import Name, parse
-from api.client.ports import find_remote_operator
+from api.client.ports import find_operator, find_remote_operator
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from api.http.version_ids import which_id
@@ -62,6 +61,7 @@ _CHUNKS_SHOWN_MAX = 3
 @click.option(
     "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
 )
+@click.option("--latest", is_flag=True, help="Print the result of the last check from the console or a laptop.")
 @yes_option
 @endpoint_option()
 @json_option
@@ -70,6 +70,7 @@ def check(
     read: str | None,
     repair: bool,
     delete_lost: bool,
+    latest: bool,
     yes: bool,
     endpoint: str | None,
     as_json: bool,
@@ -81,15 +82,15 @@ def check(
     5 a daemon did not respond, or something else could not be compared;
     8 differences, or corrupt replicas without --repair.
     """
-    if read and read.startswith(("/", ".")):
-        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
-    if read and delete_lost:
-        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
+    if latest:
+        if read is not None or repair or delete_lost or as_json:
+            raise click.UsageError("--latest prints a check with the options that it was started with")
+        sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
+    _require_valid_options(read, endpoint, delete_lost=delete_lost)
     scope = parse(read) if read else None
-    if delete_lost and endpoint is not None:
-        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
     if not delete_lost and (remote := find_remote_operator(directory, endpoint)):
-        sys.exit(_check_remotely(remote, CheckRequest(read, repair, "json" if as_json else "text")))
+        request = CheckRequest(read, repair, "json" if as_json else "text")
+        sys.exit(_print_outcome(request, check_remotely(remote, request)))
     config = config_of(directory)
     comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)
     report = comparison.report
@@ -116,10 +117,17 @@ def check(
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _check_remotely(access: Access, request: CheckRequest) -> int:
-    """Let a host run this command, print its output, and return its exit code."""
-    say("a host runs the check; it ends if this command is interrupted")
-    done = post_slow(access, "/checks", request, CheckOutcome, changes=False)
+def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
+    if read and read.startswith(("/", ".")):
+        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
+    if read and delete_lost:
+        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
+    if delete_lost and endpoint is not None:
+        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
+
+
+def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
+    """Print the output of a check that a host has run, and return its exit code."""
     for note in done.notes:
         say(shown(note))
     if request.format == "json":

@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+import trio
 from msgspec.structs import replace
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -20,12 +21,13 @@ from api.admin.schema import (
     DiskRemoval,
     DiskRequest,
     DiskSetting,
+    LatestCheck,
     ScheduleList,
 )
 from api.data.nodes import Nodes
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE
-from api.operator.maintenance.checks import run_check
+from api.operator.maintenance.checks import latest_check, run_check, stop_check
 from api.operator.maintenance.slow_work import SlowWork
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin, read_body
@@ -76,10 +78,25 @@ def maintenance_blueprint(
     @blueprint.post("/checks")
     @described(action="trilith:RunChecks", body=CheckRequest, returns=(CheckOutcome, LateFailure))
     async def check_cluster() -> ResponseReturnValue:
-        """Compare objects, replicas and disks. The check ends if the connection does."""
+        """Compare objects, replicas and disks. A repetition with the same Idempotency-Key waits for the same check."""
         call, body = begin("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
         await authorize_again(call)
-        return slow.respond(partial(run_check, config, body))
+        return slow.respond(partial(run_check, config, body, call.idempotency or call.trace_id))
+
+    @blueprint.get("/checks")
+    @described(action="trilith:RunChecks", returns=LatestCheck)
+    async def get_latest_check() -> ResponseReturnValue:
+        """The latest check that this host was asked for, which goes on without its connection."""
+        begin("trilith:GetCheck")
+        return jsonify(await trio.to_thread.run_sync(latest_check, config)), NO_STORE
+
+    @blueprint.delete("/checks")
+    @described(action="trilith:RunChecks")
+    async def stop_running_check() -> ResponseReturnValue:
+        """Stop the check that this host runs."""
+        begin("trilith:StopCheck")
+        await trio.to_thread.run_sync(stop_check, config)
+        return "", 204
 
     @blueprint.get("/backups/schedules")
     @described(action="trilith:ReadStatus", returns=ScheduleList)

@@ -1,22 +1,26 @@
 """The process of a requested check. A shell script takes the place of `trilith check`."""
 
 import os
+from functools import partial
 
 import pytest
 import trio
 
 from api.admin.schema import CheckOutcome, CheckRequest
-from api.operator.maintenance import checks
+from api.cli.check import remote
+from api.operator.maintenance import checks, slow_work
 from cluster.disk import lock_file
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
+from tests.api.cli.served import commands
+from tests.api.served_cluster import served
 from tests.api.whole_cluster import make_config
 from tests.polling import until
 
 
 def with_program(monkeypatch, folder, script):
     """The configuration of a cluster whose check is this script."""
-    run_process = trio.run_process
-    monkeypatch.setattr(trio, "run_process", lambda _line, **options: run_process(["sh", "-c", script], **options))
+    monkeypatch.setattr(checks, "_command", lambda *_: ["sh", "-c", script])
+    monkeypatch.setattr(checks, "POLL_S", 0.01)
     return make_config(folder)
 
 
@@ -33,16 +37,39 @@ async def test_only_a_check_that_exits_with_0_is_ok(monkeypatch, tmp_path, code,
     config = with_program(monkeypatch, tmp_path, f"echo report; echo note >&2; exit {code}")
     if state is None:
         with pytest.raises(Refused, match="ended with code 1: note"):
-            await checks.run_check(config, CheckRequest())
+            await checks.run_check(config, CheckRequest(), "a")
     else:
-        assert await checks.run_check(config, CheckRequest()) == CheckOutcome(state, "report\n", ("note",))
+        assert await checks.run_check(config, CheckRequest(), "a") == CheckOutcome(state, "report\n", ("note",))
 
 
-async def test_a_cancelled_check_leaves_no_process_that_holds_the_lock(monkeypatch, tmp_path) -> None:
+async def test_a_stopped_check_leaves_no_process_that_holds_the_lock(monkeypatch, tmp_path) -> None:
     config = with_program(monkeypatch, tmp_path, f"tail -f /dev/null & touch {tmp_path}/began; wait")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(checks.run_check, config, CheckRequest())
+        nursery.start_soon(checks.run_check, config, CheckRequest(), "a")
         await until((tmp_path / "began").exists)
         assert not is_unlocked(config)
         nursery.cancel_scope.cancel()
+    checks.stop_check(config)
     await until(lambda: is_unlocked(config))
+    assert checks.latest_check(config).error == "the check was stopped before its end"
+
+
+async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(monkeypatch, tmp_path) -> None:
+    starts, gate, pieces = tmp_path / "starts", tmp_path / "gate", slow_work._Run.pieces
+    with_program(monkeypatch, tmp_path, f"echo >>{starts}; until [ -e {gate} ]; do sleep 0.02; done; echo lost; exit 8")
+
+    async def cut_once(_run):
+        monkeypatch.setattr(slow_work._Run, "pieces", lambda run: gate.touch() or pieces(run))
+        yield b" "
+        await until(starts.exists)
+        raise Unavailable("ConnectionLost", "cut")
+
+    monkeypatch.setattr(slow_work._Run, "pieces", cut_once)
+    monkeypatch.setattr(remote, "POLL_S", 0)
+    async with commands() as (trilith, cluster), served(cluster, operator=True) as port:
+        check = partial(trilith, "check", "--endpoint", port.endpoint)
+        assert "keeps no check" in (await check("--latest", code=1)).stderr
+        assert (await check(code=8)).stdout == (await check("--latest", code=8)).stdout == "lost\n"
+        assert starts.read_text() == "\n"
+        await check(code=8)  # never the result of an earlier check
+        assert starts.read_text() == "\n\n"

@@ -1,7 +1,7 @@
 // Runs a check of objects, replicas and disks, and shows its report.
 
 import { html, useEffect, useState } from "../../vendor/preact.js";
-import { postSlow } from "../../parts/api.js";
+import { call, postSlow } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
 import { Badge } from "../../parts/fields.js";
 import { fullTime } from "../../parts/format.js";
@@ -9,40 +9,54 @@ import { Icon } from "../../parts/icons.js";
 
 const STATES = { ok: ["good", "no differences"], differences: ["bad", "differences"], incomplete: ["warn", "not all was compared"] };
 
-// The latest check of a session. The frame keeps it, so that it goes on while other pages are open.
+const PATH = "/operator/checks";
+const POLL_MS = 5000;
+
+// The latest check of this host, which goes on without the console.
 export function useCheck() {
-  const [check, setCheck] = useState({});
+  const [check, setCheck] = useState({ isRead: true });
   useEffect(() => {
-    if (!check.aborter) return undefined;
-    const warn = (event) => event.preventDefault();
-    addEventListener("beforeunload", warn);
-    return () => {
-      removeEventListener("beforeunload", warn);
-      check.aborter.abort();
-    };
-  }, [check.aborter]);
-  function start(body) {
-    const [began, aborter] = [Date.now(), new AbortController()];
-    setCheck({ began, aborter });
-    postSlow("/operator/checks", body, aborter.signal).then(
-      (done) => setCheck({ began, done }),
-      (error) => setCheck(aborter.signal.aborted ? {} : { error }),
+    const aborter = new AbortController();
+    const show = (next) => aborter.signal.aborted || setCheck(next);
+    const read = () => call("GET", PATH).then(
+      (found) => show({ isRead: true, began: found.began_ms, running: found.running, done: found.outcome, error: found.error }),
+      (error) => show({ ...check, isRead: true, error: error.message }),
     );
-  }
-  return { ...check, start };
+    let timer;
+    if (check.body) {
+      postSlow(PATH, check.body, aborter.signal).then(
+        (done) => show({ isRead: true, began: check.began, done }),
+        (error) => show({ isRead: true, began: check.began, running: error.status === 0, error: error.message }),
+      );
+    } else if (check.running || !check.isRead) {
+      timer = setTimeout(read, check.isRead ? POLL_MS : 0);
+    }
+    return () => {
+      clearTimeout(timer);
+      aborter.abort();
+    };
+  }, [check]);
+  const start = (body) => setCheck({ body, began: Date.now(), running: true });
+  const stop = () => call("DELETE", PATH).then(
+    () => setCheck({ isRead: true }),
+    (error) => setCheck({ isRead: true, began: check.began, running: true, error: error.message }),
+  );
+  const refresh = () => check.running || setCheck({});
+  return { ...check, start, stop, refresh };
 }
 
-export function Check({ check: { began, aborter, done, error, start } }) {
+export function Check({ check: { began, running, done, error, start, stop, refresh } }) {
+  useEffect(() => { refresh(); }, []);
   const [isAsking, setAsking] = useState(false);
   const [reads, setReads] = useState(false);
   const submit = (form) => start({ read: reads ? form.get("scope").trim() : null, repair: form.has("repair") });
   return html`
     <section class="card check">
       <header><h2>Check</h2>
-        <button class="secondary" onClick=${() => (aborter ? aborter.abort() : setAsking(true))}>${aborter ? "Stop the check" : "Run a check"}</button></header>
+        <button class="secondary" onClick=${() => (running ? stop() : setAsking(true))}>${running ? "Stop the check" : "Run a check"}</button></header>
       ${!began && html`<p class="soft">A check compares the objects with what the disks have, while the cluster serves.</p>`}
-      ${aborter && html`<p>Running since ${fullTime(began)}. Closing the console stops it.<progress aria-label="Check" /></p>`}
-      ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${error.message}</p>`}
+      ${running && html`<p>Running since ${fullTime(began)}. It goes on if you close the console.<progress aria-label="Check" /></p>`}
+      ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${error}</p>`}
       ${done && html`
         <p role="status">The check of ${fullTime(began)}: <${Badge} kind=${STATES[done.state][0]}>${STATES[done.state][1]}<//></p>
         <pre class="code" tabindex="0">${[done.report.trim(), ...done.notes].filter(Boolean).join("\n")}</pre>
