@@ -149,7 +149,7 @@ class KeyAdministration:
         try:
             if credentials.logs_in and (body.secret or body.kubernetes_role):
                 await client.log_in()
-            sample = await client.probe(vault)
+            sample = await client.probe(vault, may_create=notes is None)
         except (Unavailable, Refused) as error:  # refused, so that the client does not retry with a wrong token
             if error.code == "InvalidArgument":
                 raise

@@ -36,8 +36,8 @@ _PARALLEL, _STARTING_S = 8, 1.0
 
 _RESTORE = (
     "if that key was deleted or made anew, restore it in Vault, but first download what was written under a new one;"
-    " otherwise lower its min_decryption_version. Or delete the objects that `trilith check --read` names, and"
-    " run `trilith kms rotate NAME`"
+    " otherwise lower its min_decryption_version. Or delete the objects that `trilith check --read` names,"
+    " create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
 )
 
 
@@ -116,7 +116,7 @@ class KeyProblems:
         with trio.move_on_after(PROBE_S):
             try:
                 vault = await self._keys.vault(probe.name, probe.key)
-                for sample in probe.samples:  # first, because an encryption may make a deleted key anew
+                for sample in probe.samples:
                     await vault.decrypt(probe.key, sample)
                 await vault.probe(probe.key)
             except TrilithError as error:

@@ -124,9 +124,9 @@ class Vault:
             raise self._unavailable("sent no plaintext")
         return found.data.plaintext
 
-    async def probe(self, key: VaultKey) -> bytes:
+    async def probe(self, key: VaultKey, *, may_create: bool = False) -> bytes:
         """Encrypt and decrypt once, and return the ciphertext. Raises as `decrypt`."""
-        sealed = await self.encrypt(key, plain := bytes(64), may_create=True)
+        sealed = await self.encrypt(key, plain := bytes(64), may_create=may_create)
         if await self.decrypt(key, sealed) != plain:
             raise self._unavailable("decrypted something else than it had encrypted")
         return sealed

@@ -312,7 +312,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
         assert (await keyed.check())[0] == 5
 
 
-async def test_a_write_does_not_make_a_deleted_key_anew(vault):
+async def test_nothing_makes_a_deleted_key_anew(vault):
     vault.call(
         "transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True, "deletion_allowed": True}
     )
@@ -322,7 +322,10 @@ async def test_a_write_does_not_make_a_deleted_key_anew(vault):
         backup = vault.call("transit/backup/pay", method="GET")["data"]
         vault.call("transit/keys/pay", method="DELETE")
         assert await put(keyed.root, "k", under("pay")) == UNAVAILABLE
-        vault.call("transit/restore", backup)
+        assert "the key does not exist" in await findings(keyed)
+        assert "the key does not exist" in (await keyed.trilith("kms", "rotate", "pay")).stderr
+        assert (await keyed.trilith("kms", "set", "pay", "--vault-mount", "transit")).exit_code == 1
+        vault.call("transit/restore", backup)  # Vault refuses this if the key exists
         assert await put(keyed.root, "k", under("pay")) == await get(keyed.root, "k") == ""
 
 
