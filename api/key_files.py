@@ -12,9 +12,9 @@ import trio
 from api.access.keyring import Keyring
 from api.native.cursors import Cursors
 from api.workers.states import WorkerStates
-from api.workers.worker import Worker, run_workers
+from api.workers.worker import Worker, note_error, run_workers
 from cluster.config import Config
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials, read_cluster_keys, read_credentials
 from cluster.local.key_files import Versions, note_loaded, read_accepted, versions
 from cluster.log import get_logger
@@ -63,7 +63,18 @@ class KeyUpdates:
         if found != self._noted:
             await self._note(found)
             self._noted = found
+        if self._keyring.undecryptable:
+            await self._try_again(self._keyring.undecryptable)
         return CHECK_S
+
+    async def _try_again(self, access_key: str) -> None:
+        """Keep a secret in the status until the cluster key decrypts it, or its access key is removed."""
+        try:
+            await self._keyring.find(access_key, deadline=trio.current_time() + CHECK_S)
+        except TrilithError as error:
+            note_error(error, "requests are refused")
+        else:
+            self._keyring.undecryptable = ""
 
     async def _note(self, used: Versions) -> None:
         try:

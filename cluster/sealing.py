@@ -159,12 +159,12 @@ class Sealer:
         return key.head + nonce + key.cipher.encrypt(nonce, secret.encode(), access_key.encode())
 
     def unseal(self, sealed: bytes, access_key: str) -> str:
-        """Decrypt the secret of an access key. Raises Corrupt (BadSeal)."""
+        """Decrypt the secret of an access key. Raises Corrupt (BadSeal, WrongClusterKey)."""
         if len(sealed) < _TEXT_AT + _TAG_BYTES or not sealed.startswith(VERSION):
             raise _bad(access_key, "has an unknown format")
         key = next((key for key in self._keys if sealed.startswith(key.head)), None)
         if key is None:
-            raise _bad(access_key, "was encrypted with another cluster key, which this process does not have")
+            raise wrong_cluster_key(f"the secret of access key {access_key[:128]!r}")
         try:
             secret = key.cipher.decrypt(sealed[_NONCE_AT:_TEXT_AT], sealed[_TEXT_AT:], access_key.encode())
         except exceptions.InvalidTag:
@@ -182,6 +182,12 @@ class Sealer:
     def has_mark(self, secret: str, mark: bytes) -> bool:
         """Whether this is the mark of a secret, with any of the keys."""
         return any(hmac.compare_digest(key.mark(secret), mark) for key in self._keys)
+
+
+def wrong_cluster_key(what: str) -> Corrupt:
+    """The error for a secret that is intact, and that another host may be able to decrypt. Clients get 503."""
+    remedy = "copy the right cluster.key to this host, from another host or from your own copy"
+    return Corrupt("WrongClusterKey", f"{what} was encrypted with another cluster key than this host has; {remedy}")
 
 
 def _bad(access_key: str, why: str) -> Corrupt:

@@ -79,6 +79,8 @@ class Keyring:
         self._cache: dict[str, KnownKey] = {}
         self._sessions: dict[Session, KnownKey] = {}
         self._generation = 0
+        self.undecryptable = ""
+        """The last access key whose secret the cluster key did not decrypt."""
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
         """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
@@ -272,7 +274,9 @@ class Keyring:
         try:
             secret = self._sealer.unseal(key.sealed_secret, access_key)
         except Corrupt as error:
-            _log.error("key_unusable", access_key=access_key, code=error.code, reason=error.message)
+            if self.undecryptable != access_key:
+                _log.error("key_unusable", access_key=access_key, code=error.code, reason=error.message)
+            self.undecryptable = access_key
             raise
         known = KnownKey(replace(principal, secret=secret), secret, revision, until, expires_at)
         if generation == self._generation:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.encryption.sealing import KEY_BYTES
 from cluster.errors import Corrupt
-from cluster.sealing import Sealer, sealing_key_id
+from cluster.sealing import Sealer, sealing_key_id, wrong_cluster_key
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
@@ -115,5 +115,7 @@ def _of_vault(name: str, vault: VaultKey) -> str:
 def _unseal(sealer: Sealer, name: str, sealed: bytes, associated: str) -> str:
     try:
         return sealer.unseal(sealed, associated)
-    except Corrupt:
+    except Corrupt as error:
+        if error.code == "WrongClusterKey":
+            raise wrong_cluster_key(f"the key {name!r}") from None
         raise Corrupt("BadSeal", f"the cluster key of this host does not decrypt the key {name!r}") from None

@@ -84,6 +84,7 @@ STATUS: dict[str, int] = {
     "Unauthorized": 401,
     "UnknownNode": 404,
     "UserExists": 409,
+    "WrongClusterKey": 503,
     "WrongCustomerKey": 403,
 }
 """Codes whose status is not that of their kind."""

@@ -36,7 +36,7 @@ def test_any_changed_bit_is_detected() -> None:
         changed[place // 8] ^= 1 << place % 8
         with pytest.raises(Corrupt) as raised:
             SEALER.unseal(bytes(changed), "AK")
-        assert raised.value.code == "BadSeal"
+        assert raised.value.code in ("BadSeal", "WrongClusterKey")
         assert "a-secret" not in raised.value.message
 
 

@@ -85,7 +85,7 @@ def error_response(service: Service, error: TrilithError, request_id: str) -> Re
     """The response for an error."""
     code = _CODES.get(error.code, error.code)
     if error.kind != "refused" or code not in _STATUS:
-        code = _OF_KIND[error.kind]
+        code = _OF_KIND["unavailable" if code == "WrongClusterKey" else error.kind]
     status = _STATUS[code]
     described = xml.group(
         "Error",

@@ -12,8 +12,8 @@ from cluster.text import plural
 _OF_OUTSIDE_SERVICES = ("audit_webhook", "vault_tokens")
 """Their errors name the remedy. A restart does not help, and loses the audit lines that wait."""
 
-_OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs")
-"""Error codes that end when the drive takes writes again."""
+_OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
+"""Error codes that end when the drive takes writes again, or has the right key file."""
 
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
 """They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""

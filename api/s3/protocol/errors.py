@@ -140,6 +140,7 @@ S3_CODES: dict[str, str] = {
     "Unauthorized": "AccessDenied",
     "UploadChanged": "SlowDown",
     "VersionIsDeleteMarker": "InvalidRequest",
+    "WrongClusterKey": "ServiceUnavailable",
     "WrongCustomerKey": "AccessDenied",
 }
 """S3 code by domain code, where they differ."""

@@ -149,7 +149,7 @@ async def test_keys_are_resealed_under_another_cluster_key_and_a_wrong_one_is_re
             1,
             0,
         ]
-        assert await get(keyed.root, "k") == await put(keyed.root, "new", under("pay")) == "InternalError"
+        assert await get(keyed.root, "k") == await put(keyed.root, "new", under("pay")) == "ServiceUnavailable"
         status = await keyed.done("GET", "/status")
         assert status["state"] == "degraded"
         assert any(reason.startswith("the key pay cannot be used: the cluster key") for reason in status["reasons"])
