@@ -11,7 +11,7 @@ from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.items import read_item, write_items
 from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
-from api.host_sync.sharing import apply_shared, late_hosts, opened, own_recipient, share
+from api.host_sync.sharing import apply_shared, defer, late_hosts, opened, own_recipient, share
 from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp
@@ -31,26 +31,33 @@ _POLL_S = 0.2
 class Sharing:
     """A command's changes of shared items. The constructor brings this host's files up to date.
 
-    If the cluster is below level 3 or has no leader, the changes stay on this host: `is_shared` is false. The same
-    holds with `needs_all` until the registry has all hosts. `late` names the hosts that lack the last change.
+    Below level 3 the changes stay on this host: `is_shared` is false. The same holds with `needs_all` until the
+    registry has all hosts. Without a leader, this host shares the changes later, but with `needs_all` the constructor
+    raises Unavailable. `late` names the hosts that lack the last change.
     """
 
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
         self._config = config
         self._versions: Mapping[str, int] = {}
-        self._why_not, self._remedy = "", "make the same change on each host"
+        self._why_not = ""
+        self._defers = False
         self.is_shared = False
         self.late: list[str] = []
         if speaks_tcp(config):
             try:
                 operate(msgspec.structs.replace(config, chunkd=()), partial(self._begin, needs_all=needs_all))
             except Unavailable as error:
-                self._why_not, self._remedy = error.message, "run this again when the cluster has a leader"
+                if needs_all and own_gate(config).current().enforced and _has_other_hosts(config):
+                    raise
+                self._why_not = error.message
+            self._defers = not (self.is_shared or needs_all) and own_gate(config).current().revision > 0
 
     def publish(self, items: Mapping[str, bytes]) -> None:
         """Give all hosts these contents, and wait for the hosts that run. Raises TrilithError, OSError."""
         if self.is_shared:
             operate(self._config, partial(self._publish, items))
+        elif self._defers:
+            defer(self._config, items)
         else:
             write_items(self._config, items)
 
@@ -64,7 +71,11 @@ class Sharing:
         if self.late:
             say(f"not yet on {', '.join(self.late)}; a host gets the change when it runs (`trilith status` shows it)")
         elif not self.is_shared and _has_other_hosts(self._config):
-            say(f"only this host was changed, because {self._why_not}; {self._remedy}")
+            if self._defers:
+                say(f"so far only this host has the change, because {self._why_not}")
+                say("the other hosts get it when this host reaches a leader, unless they change the same value first")
+            else:
+                say(f"only this host was changed, because {self._why_not}; make the same change on each host")
 
     async def _begin(self, meta: MetaClient, _nodes: Nodes, *, needs_all: bool) -> None:
         config, until = self._config, trio.current_time() + HOSTS_S

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from api.host_sync.envelope import Recipient
 from api.host_sync.items import AUTHORITY, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
-from api.host_sync.sharing import apply_shared, opened, own_recipient, share
+from api.host_sync.sharing import apply_shared, deferred_changes, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
 from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
@@ -128,6 +128,8 @@ class HostSync:
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share(config, meta, recipient, {})
+        if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):
+            files = await share(config, meta, recipient, deferred, files.versions)
         state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
         state = replace(state, foreign_keys=await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient))
         if state in synced.hosts:

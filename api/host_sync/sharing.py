@@ -2,18 +2,21 @@
 
 A host applies each version of an item once, and records that in `shared.json`. So an edit of its own files stays until
 the item changes again, and the status reports the difference.
+
+A command that finds no leader changes its own host, and records the items as deferred. The host shares them once there
+is a leader. If another host has changed such an item meanwhile, the log wins.
 """
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
 import trio
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
-from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, write_items
+from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, read_item, write_items
 from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
@@ -34,8 +37,11 @@ RENEWAL_CHECK_S = 3600.0
 
 
 class _Applied(msgspec.Struct, frozen=True):
+    """`deferred` has no content for an item of files, so that keys stay in their own files."""
+
     cluster_id: str
-    versions: dict[str, int]
+    versions: dict[str, int] = {}
+    deferred: dict[str, bytes] = {}
 
 
 @contextmanager
@@ -97,12 +103,32 @@ async def share(
     raise Unavailable("ChangedElsewhere", "other hosts keep changing the shared keys and settings; run this again")
 
 
+def defer(config: Config, changes: Mapping[str, bytes]) -> None:
+    """Change items on this host, for `deferred_changes`. Blocking. Raises as `write_items`."""
+    with _locked(config):
+        write_items(config, changes)
+        record = _read_applied(config)
+        record.deferred.update({name: b"" if files_of(config, name) else changes[name] for name in changes})
+        _write_applied(config, record)
+
+
+def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
+    """The deferred items that have no newer version in the log. Blocking. Raises OSError."""
+    record = _read_applied(config)
+    return {
+        name: read_item(config, name) if files_of(config, name) else content
+        for name, content in record.deferred.items()
+        if files.versions.get(name, 0) <= record.versions.get(name, 0)
+    }
+
+
 def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
     """Write the items that have a new version, and compare the others. Blocking. Raises OSError, Corrupt (BadSeal),
     Refused (BadConfig)."""
-    items, file, problems = recipient.open(files) or {}, Path(config.base, APPLIED_FILE), []
+    items, problems = recipient.open(files) or {}, []
     with _locked(config):
-        applied = _applied(config, file)
+        record = _read_applied(config)
+        applied = record.versions
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
         if AUTHORITY in items and AUTHORITY not in new and not files_of(config, AUTHORITY)[0].exists():
             new.append(AUTHORITY)
@@ -113,8 +139,10 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
             except (OSError, TrilithError) as error:
                 problems.append(f"{', '.join(names)}: {error}")
             else:
-                applied |= {name: files.versions[name] for name in names}
-                write_file(file, msgspec.json.encode(_Applied(config.cluster_id, applied)))
+                for name in names:
+                    applied[name] = files.versions[name]
+                    record.deferred.pop(name, None)
+                _write_applied(config, record)
         config = reloaded(config) if new else config
         present = [name for name in items if applied.get(name) == files.versions[name]]
         differing = tuple(sorted(name for name in present if not _has(config, name, items[name])))
@@ -152,9 +180,13 @@ def _has(config: Config, name: str, content: bytes) -> bool:
         return False
 
 
-def _applied(config: Config, file: Path) -> dict[str, int]:
-    try:
-        found = msgspec.json.decode(file.read_bytes(), type=_Applied)
-    except (FileNotFoundError, *UNDECODABLE):
-        return {}
-    return found.versions if found.cluster_id == config.cluster_id else {}
+def _read_applied(config: Config) -> _Applied:
+    with suppress(FileNotFoundError, *UNDECODABLE):
+        found = msgspec.json.decode(Path(config.base, APPLIED_FILE).read_bytes(), type=_Applied)
+        if found.cluster_id == config.cluster_id:
+            return found
+    return _Applied(config.cluster_id)
+
+
+def _write_applied(config: Config, record: _Applied) -> None:
+    write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)  # a setting may be a password

@@ -5,17 +5,20 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from api.cli import sharing
 from api.cli.hosts.invitation import certificate_for
 from api.host_sync.follower import HostSync
-from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, SETTING, read_item
+from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import APPLIED_FILE, own_recipient
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
 from cluster.identity import (
+    Credentials,
     load_identity,
     make_cluster_key,
     make_node_certificate,
+    write_credentials,
 )
 from cluster.local import public
 from cluster.node_keys.registry import Registry
@@ -189,3 +192,23 @@ async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_chan
         await first.replace_root()
         await follower.round(skips_settled=True)
         assert second.secret == SECRET
+
+
+async def test_a_change_without_a_leader_reaches_all_hosts_later(tmp_path, monkeypatch):
+    def no_leader(*_):
+        raise Unavailable("NoLeader", "there is no leader")
+
+    monkeypatch.setattr(sharing, "operate", no_leader)
+    async with three_hosts(tmp_path) as hosts:
+        _, second, third = hosts
+        await settle(*hosts)
+        write_credentials(third.folder / "credentials.json", Credentials("ROOT", SECRET))
+        sharing.Sharing(third.config).spread(ROOT_KEY)
+        for host, region in ((third, b'"late"'), (second, b'"early"')):
+            sharing.Sharing(host.config).publish({f"{SETTING}s3.region": region})
+        assert load(third.folder / FILE_NAME).s3.region == "late"
+        with pytest.raises(Unavailable):  # the steps of a new cluster key must keep their order on all hosts
+            sharing.Sharing(third.config, needs_all=True)
+        await settle(*hosts)
+        assert {(host.secret, load(host.folder / FILE_NAME).s3.region) for host in hosts} == {(SECRET, "early")}
+        assert all("needs a restart" in note for note in await second.notes())
