@@ -18,7 +18,7 @@ from api.host_sync.registration import own_gate
 from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
-from cluster.limits import Limits
+from cluster.limits import HOST_DISKS_MAX, Limits
 from cluster.local import public
 from cluster.local.create import Shape, _plan
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
@@ -199,6 +199,14 @@ async def test_a_host_gets_a_name_and_a_certificate_for_each_disk(
         two = await world.invitation.respond(second)
     assert (one.chunkd, *one.further_chunkds, two.chunkd) == ("chunk-2", "chunk-3", "chunk-4", "chunk-5")
     assert peer_role(ssl.PEM_cert_to_DER_cert(one.certificates["chunk-4"])) == "chunkd"
+
+
+async def test_a_host_joins_with_as_many_disks_as_a_host_can_have(config, monkeypatch):
+    async with host() as (_, request):
+        ports = (request.ports * HOST_DISKS_MAX)[: HOST_DISKS_MAX + 2]
+        large = msgspec.structs.replace(request, disks=HOST_DISKS_MAX, ports=ports)
+        grant = await World(config, monkeypatch).invitation.respond(large)
+    assert len({grant.chunkd, *grant.further_chunkds} & grant.certificates.keys()) == HOST_DISKS_MAX
 
 
 @pytest.mark.parametrize(("connections", "apis"), [(1024, ["api-2", "api-2-2", "api-2-3"]), (16, ["api-2", "api-2-2"])])
