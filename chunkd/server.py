@@ -271,6 +271,7 @@ class ChunkServer:
                 volume=capacity.volume,
                 volume_total=capacity.volume_space[0],
                 volume_free=capacity.volume_space[1],
+                capacity=capacity.bytes_max,
                 pollers=pollers,
                 verifier=self._verifier.status(),
                 packs=self._store.compaction.usage(),

@@ -2,7 +2,8 @@
 
 Weighted rendezvous hashing: each disk gets a score from a hash of chunk and disk, and a disk of twice the weight wins
 twice as often. All nodes compute the same order; adding or removing a disk moves only the chunks that it gets or had.
-Distinct failure zones come first: the best disk of each zone, then the second of each zone, and so on.
+Distinct failure zones come first: the best disk of each zone, then the second of each zone, and so on. A disk
+moves back in that order if the disks before it already have enough files of the chunk on its drive.
 
 Sources: Thaler and Ravishankar, "Using name-based mappings to increase hit rates" (1998); Schindelhauer and Schomaker,
 "Weighted distributed hash tables" (2005) for the logarithmic method.
@@ -12,7 +13,7 @@ import struct
 from collections import defaultdict
 from collections.abc import Container, Iterable
 from hashlib import blake2b
-from itertools import chain
+from itertools import chain, count
 from math import log
 from operator import itemgetter
 from typing import Protocol
@@ -44,6 +45,10 @@ class Disk(Protocol):
         """The failure zone."""
 
     @property
+    def drive(self) -> bytes:
+        """The label that the disks of a zone on one drive share, or empty."""
+
+    @property
     def weight(self) -> int:
         """The share of chunks, relative to other disks."""
 
@@ -53,6 +58,7 @@ class Placement[D: Disk]:
 
     def __init__(self, disks: Iterable[D]) -> None:
         weighted = sorted((disk for disk in disks if disk.weight > 0), key=lambda disk: disk.disk_id)
+        self._shares_drives = any(disk.drive for disk in weighted)
         self._keyed = [
             (disk, blake2b(key=disk.seat or disk.disk_id, digest_size=8, person=_PERSON, usedforsecurity=False))
             for disk in weighted
@@ -70,14 +76,20 @@ class Placement[D: Disk]:
         scored.sort(key=itemgetter(0), reverse=True)  # stable: by id for equal scores
         return scored
 
-    def order(self, chunk_id: bytes, among: Container[bytes] | None = None) -> list[D]:
-        """These disks, best first; each zone's first disk comes before any second one."""
+    def order(self, chunk_id: bytes, among: Container[bytes] | None = None, per_drive: int = 1) -> list[D]:
+        """These disks, best first; each zone's first disk comes before any second one. The first `per_drive` disks of
+        each drive come before its further disks."""
         rounds = defaultdict[int, list[D]](list)
         seen: dict[str, int] = {}
         for _, disk in self.scores(chunk_id, among):
             seen[disk.zone] = number = seen.get(disk.zone, 0) + 1
             rounds[number].append(disk)
-        return [*chain.from_iterable(rounds.values())]
+        order = [*chain.from_iterable(rounds.values())]
+        if self._shares_drives:
+            on_drive = defaultdict[object, "count[int]"](count)
+            ranks = {disk.disk_id: next(on_drive[disk.zone, disk.drive]) // per_drive for disk in order if disk.drive}
+            order.sort(key=lambda disk: ranks.get(disk.disk_id, 0))
+        return order
 
 
 def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:

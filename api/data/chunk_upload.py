@@ -5,6 +5,9 @@ stored once the files that were fsynced in this request make it durable (`metara
 still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they get little time when an
 upload waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
 
+With two zones, one zone alone can make a chunk durable. The upload still waits for its files in the other zone, unless
+their disks are failing, or stay silent for `DOWN_S`.
+
 A small replica is sent by a call without a task. That call has a copy of the bytes, so it is never cancelled.
 """
 
@@ -24,6 +27,7 @@ from api.data.nodes import Nodes
 from api.data.write_targets import refusal
 from api.http.records import record
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.failure_detector import DOWN_S
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
@@ -101,8 +105,10 @@ class ChunkUpload(abc.ABC):
         self._shared = shared
         self._chunk: NamedChunk | None = chunk
         self._scheme = scheme
-        self._zones = shared.nodes.targets(info).zones
-        best = shared.nodes.for_put(chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS)
+        targets = shared.nodes.targets(info)
+        self._zones, self._both_zones = targets.zones, targets.both_zones
+        self._has_waited = False
+        best = shared.nodes.for_put(chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS, scheme.per_drive)
         self._usable = {node.disk_id: node for node in best}
         self._failing = shared.nodes.failing(self._usable)
         self._uploads_per_disk = len(shared.small_uploads) * scheme.disks // max(1, len(self._zones.by_disk))
@@ -232,7 +238,7 @@ class ChunkUpload(abc.ABC):
         for put in self._further([*self.acks, *self._running]) if self._usable else ():
             self._start_put(self._usable[put.disk_id], put)
         if not self._decided.is_set():
-            if self.is_durable(self._zones, self.acks):
+            if self.is_durable(self._zones, self.acks) and not (self._both_zones and self._awaits(self._both_zones)):
                 self._decided.set()
                 self._durable_at = trio.current_time()
                 if self._shared.buffers.waiting:
@@ -249,6 +255,26 @@ class ChunkUpload(abc.ABC):
         if not self._running:
             self._usable.clear()
         self._maybe_release()
+
+    def _awaits(self, both_zones: Zones) -> bool:
+        """Whether the chunk needs the running puts to survive the loss of either zone. Starts the timer for them."""
+        expected = [*self.acks, *(put for put in self._running if put.disk_id not in self._failing)]
+        if self.is_durable(both_zones, self.acks) or not self.is_durable(both_zones, expected):
+            return False
+        if not (self._has_waited or self._shared.nursery.cancel_scope.cancel_called):
+            self._has_waited = True
+            self._shared.nursery.start_soon(self._limit_wait)
+        return True
+
+    async def _limit_wait(self) -> None:
+        with trio.move_on_after(DOWN_S):
+            await self._decided.wait()
+            return
+        for put in self._running:
+            if node := self._usable.get(put.disk_id):
+                self._shared.nodes.back_off(node)
+        self._both_zones = None
+        self._proceed()
 
     def _maybe_release(self) -> None:
         if not self._usable and self._chunk is not None and set(self._running.values()) <= {None}:

@@ -7,8 +7,7 @@ compares zones and replicas with the hardware.
 * Its drive and file system are those that its daemon last reported (`cluster.volumes`).
 * A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one. A whole
   stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
-* Replicas that are on two or more hosts, and on as many as possible, are not crowded even if some share a drive. The
-  disks of a host belong in one zone, so placement cannot separate its drives.
+* Replicas that are on two or more hosts, and on as many as possible, are not crowded even if some share a drive.
 """
 
 import re

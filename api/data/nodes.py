@@ -253,19 +253,21 @@ class Nodes:
 
         return among(disk_ids[: 2 * scheme.disks]) and among(disk_ids)  # a few disks usually suffice
 
-    def for_put(self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None) -> list[ChunkClient]:
+    def for_put(
+        self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
+    ) -> list[ChunkClient]:
         """The nodes that may get a chunk of a pool, best first: registered, active, up; slow and failing ones last.
         If nothing is wrong with the best `count` disks, only those are returned."""
         placement, now = self.targets(space).placement(pool), trio.current_time()
 
-        best = [disk.disk_id for disk in placement.order(chunk_id)[:count]]
+        best = [disk.disk_id for disk in placement.order(chunk_id, None, per_drive)[:count]]
         if (
             all(map(self._has_up, best))
             and not self.failing(best)
             and not any(self._slow[one].is_slow(now) for one in best)
         ):
             return [self._nodes[disk_id] for disk_id in best]
-        order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()})]
+        order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()}, per_drive)]
         failing = self.failing(order)
         order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
         return [self._nodes[disk_id] for disk_id in order]

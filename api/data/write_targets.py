@@ -23,6 +23,8 @@ class WriteTargets:
     def __init__(self, disks: tuple[Disk, ...]) -> None:
         self.disks = disks
         self.zones = Zones.of(disks)
+        self.both_zones = Zones(self.zones.by_disk, zones_min=2) if self.zones.count == 2 else None
+        """With two zones, the rule under which a chunk survives the loss of either."""
         self._placements: dict[int, Placement[Disk]] = {}
         self._spread: dict[int, list[bytes]] = {}
 

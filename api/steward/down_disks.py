@@ -12,6 +12,7 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes, NodeState
+from api.steward.disk_facts import align_disks
 from api.workers.worker import Worker
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import suppress_refused
@@ -42,7 +43,7 @@ class DownDisks:
         return self._timings.reconnect_s
 
     async def note(self, epoch: int) -> None:
-        """Record each disk that has gone down or has returned. Raises the errors of the metadata client."""
+        """Record each disk that has gone down or has returned, and `align_disks`. Raises as that function."""
         space = await self._nodes.space.read()
         states = {state.disk_id: state for state in self._nodes.status()}
         now = trio.current_time()
@@ -63,6 +64,7 @@ class DownDisks:
             elif state is not None and state.liveness == "up" and disk.down_since_ms is not None and _serves(state):
                 await self._commit(NoteDown(disk.disk_id, None, epoch))
                 _log.info("disk_returned", node=disk.node, disk=disk.disk_id.hex())
+        await align_disks(self._meta, self._nodes, space)
 
     async def _commit(self, command: NoteDown) -> None:
         with suppress_refused("NoSuchDisk"):  # the disk was removed meanwhile

@@ -452,3 +452,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     loading: bool = False
     is_traced: bool | None = None
     """Whether its relay has a message in `TRACE_TOPIC`. None: its release has no relay."""
+    capacity: int | None = None
+    """The capacity in bytes, or 0 for the whole drive. None: its release does not report that."""

@@ -54,6 +54,11 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", rep
         return self.n
 
     @property
+    def per_drive(self) -> int:
+        """The most files of a chunk that belong on one drive."""
+        return 1
+
+    @property
     def write_quorum(self) -> int:
         """Disks that must have fsynced a chunk before it may be referenced."""
         return self.n // 2 + 1
@@ -71,6 +76,10 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit
     @property
     def disks(self) -> int:
         return self.k + self.m
+
+    @property
+    def per_drive(self) -> int:
+        return self.m
 
     @property
     def write_quorum(self) -> int:
@@ -471,7 +480,8 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
 
     If `seat` is not empty, placement hashes the seat instead of the id. The seat is the id of the first disk in a chain
     of replacements, so a replacement gets the same chunks as the disk that it replaces. `pool` is that of its
-    storage class.
+    storage class. `capacity` is in bytes, 0 for the whole drive, and None if it was never recorded. Disks of a zone
+    with an equal `drive` share a drive, unless that label is empty.
     """
 
     disk_id: bytes
@@ -483,8 +493,10 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
     down_since_ms: int | None = None
     seat: bytes = b""
     pool: int = 0
+    capacity: int | None = None
+    drive: bytes = b""
 
-    added: ClassVar = {"address": 2, "down_since_ms": 2, "seat": 2, "pool": 3}
+    added: ClassVar = {"address": 2, "down_since_ms": 2, "seat": 2, "pool": 3, "capacity": 5, "drive": 5}
 
 
 class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):

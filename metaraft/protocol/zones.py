@@ -7,6 +7,7 @@ Rules:
   keeps its zone in the count, so that no failure weakens the rule.
 * With three zones or more, a chunk must survive the loss of any one zone.
 * With fewer zones, each disk counts as a zone of its own. Otherwise the loss of one of two zones would stop all writes.
+  A writer still waits for both of two zones while both work (`api.data.chunk_upload`).
 * A scheme with a single copy survives no loss, and needs only its one disk.
 * A stripe survives a loss if k distinct fragments remain. Several fragments may share a disk while others are down.
 """
@@ -31,10 +32,13 @@ class Zones:
     In all methods, `holders` may repeat a disk, and disks that are not in use are ignored.
     """
 
-    def __init__(self, by_disk: Mapping[bytes, str], pools: Mapping[bytes, int] | None = None) -> None:
+    def __init__(
+        self, by_disk: Mapping[bytes, str], pools: Mapping[bytes, int] | None = None, zones_min: int = ZONES_MIN
+    ) -> None:
         self.by_disk = by_disk
         self._pools = pools or {}
         self.count = len(set(by_disk.values()))
+        self._counts_zones = self.count >= zones_min
         self._zone_counts: dict[int, int] = {}  # by pool
 
     @classmethod
@@ -65,7 +69,7 @@ class Zones:
     def survives(self, holders: Iterable[bytes]) -> bool:
         """Whether a replica remains, whichever zone is lost."""
         counted = self.by_disk.keys() & holders
-        return len(self._zones_of(counted) if self.count >= ZONES_MIN else counted) > 1
+        return len(self._zones_of(counted) if self._counts_zones else counted) > 1
 
     def is_stripe_durable(self, scheme: Coded, holders: Sequence[Iterable[bytes]]) -> bool:
         """Whether k distinct fragments remain, whichever zone is lost. `holders` has the disks of each fragment."""
@@ -80,7 +84,7 @@ class Zones:
 
     def domain(self, disk_id: bytes) -> str | bytes:
         """What is lost together with a disk: its zone, or only the disk if the zones are too few."""
-        return self.by_disk[disk_id] if self.count >= ZONES_MIN else disk_id
+        return self.by_disk[disk_id] if self._counts_zones else disk_id
 
     def carries(self, scheme: Coded, disk_ids: Iterable[bytes]) -> bool:
         """Whether a stripe can be durable on these disks with one fragment on a disk, so at most m in a zone."""

@@ -39,6 +39,8 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
     renewed = msgspec.structs.replace(
         disk, state=state, down_since_ms=since, seat=seat, pool=known.pool if known else 0
     )
+    if known is not None:
+        renewed = msgspec.structs.replace(renewed, capacity=known.capacity, drive=known.drive)
     if renewed == known:
         return Done(counters.revision(space))
     counters.put_disk(renewed)
@@ -66,11 +68,11 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
 
 
 def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
-    """Change the weight, zone or state of a disk in use."""
+    """Change fields of a disk in use."""
     disk = counters.disks.get(command.disk_id)
     if disk is None or disk.state == "removed":
         return _no_such_disk(command.disk_id)
-    changes = {name: getattr(command, name) for name in ("weight", "zone", "state")}
+    changes = {name: getattr(command, name) for name in ("weight", "zone", "state", "capacity", "drive")}
     changed = msgspec.structs.replace(disk, **{name: value for name, value in changes.items() if value is not None})
     invalid = _invalid(changed)
     if invalid is not None:

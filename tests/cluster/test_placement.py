@@ -17,6 +17,7 @@ class Disk:
     zone: str
     weight: int = 100
     seat: bytes = b""
+    drive: bytes = b""
 
 
 disks = st.lists(

@@ -63,7 +63,10 @@ async def apply_change(admin: Admin, plan: Change, *, force: bool = False) -> No
     plan.refuse_risk(accepted=force)
     if plan.capacity is not None:
         node = _daemon_for(admin, plan.disk, plan.capacity)
-        await node.set_capacity(min(plan.capacity, sys.maxsize), deadline=trio.current_time() + COUNT_S)
+        capacity = min(plan.capacity, sys.maxsize)
+        if (await admin.space()).level >= Disk.added["capacity"]:  # first, because the steward follows the metadata
+            await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
+        await node.set_capacity(capacity, deadline=trio.current_time() + COUNT_S)
     if plan.command is not None:
         await admin.meta.commit(plan.command)
 

@@ -23,7 +23,7 @@ _AUTOMATIC = (Coded(8, 3), Coded(8, 4), Coded(6, 3), Coded(4, 2), Coded(3, 2), C
 
 def homes(chunk_id: bytes, scheme: Coded, placement: Placement[Disk]) -> list[bytes]:
     """The disks on which a stripe belongs, up or not. They are fewer than its fragments if there are too few."""
-    return [disk.disk_id for disk in placement.order(chunk_id)[: scheme.disks]]
+    return [disk.disk_id for disk in placement.order(chunk_id, per_drive=scheme.per_drive)[: scheme.disks]]
 
 
 def additions(

@@ -47,12 +47,13 @@ class DiskSet:
         absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
         facts = [(disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used]
         pools = [(disk.disk_id, disk.pool) for disk in used if disk.pool]
+        drives = [(disk.disk_id, disk.drive) for disk in used if disk.drive]
         return cls(
             places=tuple(disk for disk in used if disk.state == "active" and disk.disk_id not in absent),
             zones=Zones.of(used),
             absent=absent,
             draining=frozenset(disk.disk_id for disk in used if disk.state == "draining"),
-            identity=blake2b(msgspec.msgpack.encode([*facts, *pools]), digest_size=8).digest(),
+            identity=blake2b(msgspec.msgpack.encode([*facts, *pools, *drives]), digest_size=8).digest(),
             removed=tuple(disk for disk in disks if disk.state == "removed"),
         )
 
@@ -63,7 +64,8 @@ class DiskSet:
 
     def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
         """The disks among `usable` that take chunks of this scheme, in the order of placement."""
-        return [disk.disk_id for disk in self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable)]
+        order = self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable, chunk.scheme.per_drive)
+        return [disk.disk_id for disk in order]
 
     def placement(self, pool: int) -> Placement[Disk]:
         if pool not in self._placements:

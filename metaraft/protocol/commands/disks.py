@@ -1,6 +1,6 @@
 """Commands on the disks of the cluster."""
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Disk
@@ -31,14 +31,16 @@ class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
 
 
 class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
-    """Change the weight, zone or state of a disk. A field that is None stays as it is. Refused: NoSuchDisk,
-    InvalidDisk."""
+    """Change fields of a disk. A field that is None stays as it is. Refused: NoSuchDisk, InvalidDisk."""
 
     disk_id: bytes
     weight: int | None = None
     zone: str | None = None
     state: Literal["active", "draining"] | None = None
+    capacity: int | None = None
+    drive: bytes | None = None
 
+    added: ClassVar = {"capacity": 5, "drive": 5}
     level_min, heavy, grows = 2, False, False
 
 

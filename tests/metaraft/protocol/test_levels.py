@@ -328,6 +328,8 @@ FIELDS_OF_4 = {
 FIELDS_OF_5 = {
     "ChangeAccessKey": ["external"],
     "AccessKey": ["external"],
+    "Disk": ["capacity", "drive"],
+    "ChangeDisk": ["capacity", "drive"],
     "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
     "PutObject": ["original"],
     "DeleteObject": ["original"],

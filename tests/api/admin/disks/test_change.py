@@ -37,6 +37,8 @@ async def test_a_warning_stops_no_change_and_a_capacity_needs_the_daemon(tmp_pat
         assert (await disks_of(o))[0].zone == "b"
         with pytest.raises(Refused, match="a capacity is at least"):
             await plan_change(admin, "n1", capacity=1)
+        await apply_change(admin, await plan_change(admin, "n1", capacity=2**40))
+        assert (await disks_of(o))[0].capacity == 2**40
         plan = await plan_change(admin, "n1", capacity=0, weight=7)
         await stop_daemon(o, 0)
         with pytest.raises(Unavailable, match="stores its capacity on its disk"):

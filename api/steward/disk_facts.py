@@ -1,0 +1,58 @@
+"""Keeps two facts about disks equal in the metadata and on the daemons.
+
+* A daemon gets the capacity in the metadata, so a new drive has the capacity of the drive that it replaces. A capacity
+  that only the daemon has, from before level 5, goes into the metadata.
+* Disks of a zone that share a drive get a common label, so that placement separates them. The system's names of drives
+  change at each boot, so the label is the lowest id of those disks.
+"""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+import trio
+
+from api.data.layout import grouped
+from api.data.nodes import Nodes
+from api.data.space import disks_in_use
+from cluster.errors import TrilithError, suppress_refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.model import Disk, SpaceInfo
+
+
+async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
+    """Compare the disks with the last status of their daemons. Raises the errors of the metadata client."""
+    if space.level < Disk.added["capacity"]:
+        return
+    disks, drives, changes = disks_in_use(space), {}, []
+    for disk in disks:
+        node = nodes.node(disk.disk_id)
+        status = nodes.last_status(node) if node is not None and node.connected else None
+        if node is None or status is None or status.disk_id != disk.disk_id:
+            continue
+        drives[disk.disk_id] = status.volume.drive
+        if status.capacity in (None, disk.capacity or 0) or status.state not in ("ok", "full"):
+            continue
+        if disk not in (await nodes.space.read(since=trio.current_time())).disks:
+            return  # an operator has just changed the disk
+        if disk.capacity is None:
+            changes.append(ChangeDisk(disk.disk_id, capacity=status.capacity))
+        else:
+            with suppress(TrilithError):  # the next step tries again
+                await node.set_capacity(disk.capacity, deadline=meta.deadline())
+    for change in changes + drive_changes(disks, drives):
+        with suppress_refused("NoSuchDisk"):
+            await meta.commit(change)
+
+
+def drive_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) -> list[ChangeDisk]:
+    """The labels to change. `drives` has the system's name for the drive of each disk that responds. Pure."""
+    if len(drives) < len(disks):  # no chunk moves only because a disk is down
+        return []
+    groups = grouped(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
+    has_choice = len(groups) > len({disk.zone for disk in disks})  # otherwise the zones already separate the drives
+    changes = []
+    for group in groups:
+        label = min(disk.disk_id for disk in group) if has_choice and len(group) > 1 else b""
+        changes += [ChangeDisk(disk.disk_id, drive=label) for disk in group if disk.drive != label]
+    return changes
