@@ -13,12 +13,24 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, UnixAddress, address
+from cluster.config import (
+    FILE_NAME,
+    ApiConfig,
+    ChunkdConfig,
+    Config,
+    MemberConfig,
+    StewardConfig,
+    UnixAddress,
+    address,
+    load,
+)
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.endpoints import is_copy
 from cluster.names import addresses_of
 from cluster.ports import host_of, is_taken, with_host
+
+_LOCATION_FILE = "run/location"
 
 _ANYWHERE = "localhost"
 """The default value of `host`, which means that no host is set."""
@@ -88,13 +100,39 @@ def local_nodes_only(config: Config) -> Config:
     )
 
 
+def note_location(config: Config) -> None:
+    """Record the path of the cluster's folder in that folder, so that a copy knows its original."""
+    with contextlib.suppress(OSError):
+        Path(config.base, _LOCATION_FILE).write_bytes(os.fsencode(os.path.realpath(config.base)))
+
+
 def refuse_copy(config: Config) -> None:
-    """Raises Refused (CopiedFolder) if the folder is a copy whose addresses lead to the running original."""
+    """Raises Refused (CopiedFolder) if the folder is a copy whose paths lead to the drives of the original, or whose
+    addresses lead to the running original."""
+    if (original := _original_of(config)) and (shared := _node_folders(config) & _node_folders(original)):
+        raise Refused(
+            "CopiedFolder",
+            f"{config.base} is a copy of {original.base}, and both use {', '.join(sorted(shared))}. Copy that too, and "
+            f"correct `directory` in the copy's {FILE_NAME}. If the copy replaces the original, rename the original",
+        )
     if is_copy(Path(config.base)):
         local = local_nodes_only(config)
         if any(is_taken(address(node.listen, config.base)) for nodes in (local.member, local.chunkd) for node in nodes):
             message = f"{config.base} is a copy of a cluster that runs at the same addresses; stop that one first"
             raise Refused("CopiedFolder", message)
+
+
+def _original_of(config: Config) -> Config | None:
+    with contextlib.suppress(OSError, ValueError, Refused):
+        folder = Path(os.fsdecode(Path(config.base, _LOCATION_FILE).read_bytes()))
+        if folder.is_absolute() and not folder.samefile(config.base):
+            return found if (found := load(folder / FILE_NAME)).cluster_id == config.cluster_id else None
+    return None
+
+
+def _node_folders(config: Config) -> set[str]:
+    local = local_nodes_only(config)
+    return {os.path.realpath(config.path(node.directory)) for nodes in (local.member, local.chunkd) for node in nodes}
 
 
 def has_moved(config: Config) -> bool:

@@ -53,6 +53,7 @@ from cluster.local.hosts import (
     has_moved,
     is_open_to_hosts,
     local_nodes_only,
+    note_location,
     own_host,
     pending_change,
     read_change,
@@ -266,6 +267,8 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
         say(advice)
     foreground.check_startable(whole, config)
     _check_memory(config)
+    if not folders.keeps_copies:  # a server uses only the folders that it is given
+        note_location(whole)
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")

@@ -19,6 +19,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import read_credentials
 from cluster.local.create import Shape, create
 from cluster.local.endpoints import Endpoints, read_endpoints, write_endpoints
+from cluster.local.hosts import note_location, refuse_copy
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import take_lock
 from cluster.process import read_pid, write_pid
@@ -223,3 +224,18 @@ def test_down_does_not_deny_a_server_whose_process_it_cannot_see(tmp_path, monke
     with open(take_lock(tmp_path / "run"), "rb"), pytest.raises(Unavailable, match="another container"):
         stop_cluster(tmp_path)
     stop_cluster(tmp_path)
+
+
+@pytest.mark.parametrize("has_outside_disk", [False, True])
+def test_a_copy_of_a_folder_does_not_use_the_disks_of_its_original(tmp_path, has_outside_disk):
+    shape = Shape(members=1, chunkds=1, disks=(str(tmp_path / "disk"),) * has_outside_disk)
+    config = create(original := tmp_path / "original", shape)
+    (original / "run").mkdir(exist_ok=True)
+    note_location(config)
+    copy = load(shutil.copytree(original, tmp_path / "copy") / FILE_NAME)
+    refuse_copy(config)
+    if has_outside_disk:
+        with pytest.raises(Refused, match=f"both use {tmp_path}/disk"):
+            refuse_copy(copy)
+        original.rename(tmp_path / "aside")
+    refuse_copy(copy)
