@@ -15,12 +15,13 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
+from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.hosts import has_moved
 from cluster.local.restored import ASIDE, RESTORED_FILE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
 from cluster.twin_files import disks_below
-from cluster.work_folder import COPY_FILE
+from cluster.work_folder import COPY_FILE, OWN_FILES, is_supervised, live_folder
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
 from metaraft.mirror.reader import find_mirrors
@@ -139,8 +140,26 @@ def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
     for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
         if os.access(member.parent, os.W_OK):
             set_aside(member)
-    for path in [path for pattern in _OWN_FILES for path in folder.glob(pattern)]:
+    move_aside(folder, aside, [path for pattern in _OWN_FILES for path in folder.glob(pattern)])
+
+
+def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
+    """Move files of a folder durably, in their order."""
+    for path in paths:
         aside.mkdir(mode=0o700, exist_ok=True)
         path.rename(aside / path.name)
         sync_directory(aside)
     sync_directory(folder)
+
+
+def old_settings(folder: Path, cluster_id: str) -> list[Path]:
+    """The small files in a folder of a server of this cluster, if the folder has lost its disk. `cluster.toml` is last,
+    so that it marks the folder until all others are set aside."""
+    with suppress(Refused):
+        config = load(folder / FILE_NAME)
+        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(live_folder(folder))
+        if config.cluster_id == cluster_id and config.s3.like_minio and is_emptied:
+            patterns = (*(f"{name}*" for name in OWN_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
+            found = sorted({path for pattern in (*patterns, "chunk-*") for path in folder.glob(pattern)})
+            return sorted(found, key=lambda path: path.name == FILE_NAME)
+    return []

@@ -50,7 +50,7 @@ DEFAULT_SPACE = 1
 SCRUB = "scrub"
 
 _SPACE_PREFIX = "space-"
-_MEMBER = re.compile(r"meta-\d+($|\.)")  # `--member-dir` may name the folder of a disk
+_BESIDE_A_DISK = re.compile(r"(meta|before-recovery)-\d+($|\.)")  # `--member-dir` may name the folder of a disk
 _PREFIXES = [f"{number:02x}" for number in range(256)]
 
 
@@ -220,7 +220,7 @@ def require_empty(directory: Path, disk: Disk | None = None) -> None:
         return
     own = {"temp", "quarantine", "trash", f"{_SPACE_PREFIX}{DEFAULT_SPACE}", SCRUB, f"{SCRUB}.new"}
     own.add("lost+found")  # made by mkfs.ext4
-    foreign = {name for name in disk.names(directory) if not _MEMBER.match(name)} - own
+    foreign = {name for name in disk.names(directory) if not _BESIDE_A_DISK.match(name)} - own
     if has_format(directory):
         found = read_format(directory)
         raise Refused(

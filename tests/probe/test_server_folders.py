@@ -108,7 +108,8 @@ def test_it_starts_with_a_hanging_drive_and_takes_it_back(folder, kind):
 def test_the_survivor_of_two_folders_has_everything(folder, lost):
     folders = [folder / "a", folder / "b"]
     user = filled(*folders)
-    empty(folders[lost])
+    for node in folders[lost].glob("*-[0-9]"):  # the settings stay
+        shutil.rmtree(node)
     if lost == 0:
         assert f"recover {folders[1]}`" in refusal(*folders)
         done = trilith("recover", folders[1], "--yes", "--port", "0", "--admin-port", "0")

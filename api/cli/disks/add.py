@@ -31,7 +31,7 @@ from api.cli.output import say
 from api.cli.session import administer, operate
 from api.data.nodes import Nodes
 from api.data.space import awaited_disks, disks_in_use
-from api.recovery.remains import Remains, find_sources
+from api.recovery.remains import Remains, find_sources, free_aside, move_aside, old_settings
 from api.recovery.returning import is_old_disk, refuse_newer
 from chunkd.adopt import adopt
 from chunkd.protocol.client import ChunkClient
@@ -111,8 +111,14 @@ def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool)
     """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if that was only
     planned. Raises Refused (NewerState, DiskInUse)."""
     restored = find_restored(Path(config.base))
-    if restored is None or not has_format(folder):
+    if restored is None:
         return True
+    if not has_format(folder):
+        if old := old_settings(folder, restored.snapshot.cluster_id):
+            click.echo(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
+            if not plan:
+                move_aside(folder, free_aside(folder), old)
+        return not (old and plan)
     if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
         return True
     if not discard_newer:

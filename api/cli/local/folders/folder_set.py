@@ -203,7 +203,8 @@ class FolderSet(ExitStack):
         owners = {one.look.cluster_id: one.path for one in self.folders if one.look.cluster_id}
         if len(owners) > 1:
             names = " and ".join(map(str, owners.values()))
-            raise Refused("BadFolder", f"{names} belong to different clusters; give the folders of one")
+            advice = "give the folders of one. After a recovery, `trilith disk add` takes a folder of the old cluster"
+            raise Refused("BadFolder", f"{names} belong to different clusters; {advice}")
         looks = [one.look for one in self.folders if one.look.config]
         looks = [look for look in looks if look.config and look.config.cluster_id in owners] or looks
         for one in () if looks else self.folders:
