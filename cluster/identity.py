@@ -61,7 +61,7 @@ ACCESS_KEY = re.compile(r"[A-Za-z0-9_.@+-]{3,128}")
 """What a user's access key may be. IAM's AccessKeyId has 16 to 128 letters, digits and underscores; in MinIO it is the
 name of the user."""
 
-_SECRET_KEY = re.compile(r"[!-~]{8,128}")
+_SECRET_KEY = re.compile(r"\S.{6,126}\S")
 
 
 @dataclass(frozen=True, slots=True)
@@ -329,8 +329,8 @@ def invalid_key(key: Credentials) -> str | None:
     """Why the key is not valid, or None. Never contains a part of the secret."""
     if not ACCESS_KEY.fullmatch(key.access_key):
         return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and any of _.@+-"
-    if not _SECRET_KEY.fullmatch(key.secret_key):
-        return "the secret key is not valid: 8 to 128 printable ASCII characters without spaces"
+    if not (_SECRET_KEY.fullmatch(key.secret_key) and key.secret_key.isprintable()):
+        return "the secret key is not valid: 8 to 128 printable characters, without a space at either end"
     return None
 
 

@@ -22,6 +22,8 @@ from metaraft.protocol.queries.buckets import UsageFound
 type _Sample = tuple[str, str, float | None, Mapping[str, str]]
 """The name in version 2, the end of the name in version 3, the value and the labels. A version may lack the name."""
 
+type _Samples = Callable[[Reading], Iterator[_Sample]]
+
 _V1, _V2, _V3 = "/minio/prometheus/metrics", "/minio/v2/metrics/", "/minio/metrics/v3"
 _V1_NAMES = {
     "cluster_capacity_raw_free_bytes": "minio_capacity_raw_free_total",
@@ -86,7 +88,7 @@ def render(path: str, reading: Reading) -> str:
     return "".join(line for lines in families.values() for line in lines)
 
 
-def _groups_at(path: str) -> dict[Callable[[Reading], Iterator[_Sample]], str]:
+def _groups_at(path: str) -> dict[_Samples, str]:
     rest = path.removeprefix(_V1).removeprefix(_V2).removeprefix(_V3).rstrip("/")
     found = {samples: new for samples, old, new in _GROUPS if rest in old.split() or f"{new}/".startswith(f"{rest}/")}
     if not found and not _WITHOUT_SERIES.fullmatch(rest):
@@ -222,7 +224,7 @@ def _is_s3(operation: str) -> bool:
     return operation[:1].isupper() and not operation.startswith("Edge")
 
 
-_GROUPS = (
+_GROUPS: tuple[tuple[_Samples, str, str], ...] = (
     (_requests, "cluster node", "/api/requests"),
     (_erasure_set, "cluster", "/cluster/erasure-set"),
     (_health, "cluster", "/cluster/health"),

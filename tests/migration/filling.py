@@ -187,7 +187,10 @@ def _users(store):
     for name, policy in policies.items():
         admin(store, "add-canned-policy", {"name": name}, policy)
     users = {"app": "readwrite", "ann": "home,odd", "viewer": "readonly", "boss": "consoleAdmin", "left": "readwrite"}
-    keys = {name: (name, f"secret-of-{name}") for name in (*users, "member", "paused")}
+    keys = {
+        name: (name, "geheim für ann" if name == "ann" else f"secret-of-{name}")
+        for name in (*users, "member", "paused")
+    }
     for name, secret in keys.values():
         admin(store, "add-user", {"accessKey": name}, {"secretKey": secret, "status": "enabled"}, sealed=True)
     for name, policy in users.items():

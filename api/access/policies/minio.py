@@ -59,7 +59,7 @@ def from_minio(text: bytes) -> str:
 def marked(document: Mapping[str, Any]) -> str:
     """The document to store for a policy of MinIO. Raises Refused (MalformedPolicy)."""
     try:
-        policy = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
+        policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
         policy["Statement"] = [_elements(one, ELEMENTS) for one in listed(policy.get("Statement"))]
     except PolicyFault as fault:
         raise Refused("MalformedPolicy", f"the policy is not valid: {fault}") from None
@@ -161,7 +161,7 @@ def _of_storage(given: Object) -> Iterator[Json]:
     added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
     covered = matched.union(added) if element == "Action" else ACTIONS.keys() - matched.union(added)
     if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
-        yield {"Action": actions} | (_resources(given) or {"Resource": "*"})
+        yield {"Action": actions} | (_resources(given) or {"Resource": ["*"]})
     elif actions or element == "NotAction":
         yield from _on_resources(given, {element: actions + added or [_NOTHING["Action"]]}, covered)
     own = own_actions(written)

@@ -129,6 +129,8 @@ class UserPlan:
         if expires is not None:
             fields["expires"] = expires.isoformat()
         if (document := _policy_of(key)) is not None:
+            if not document.get("Statement"):
+                raise Refused("NoRights", "its policy has no statement")
             fields["policy"] = json.loads(parse(marked(document), "identity").text)
         user = name if of_root else key.parent
         if external is not None:

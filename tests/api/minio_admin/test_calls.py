@@ -28,7 +28,7 @@ async def test_a_user_gets_a_new_secret_and_is_disabled_and_removed_with_all_key
                 nursery.start_soon(root.user, "app")
         old, other = await root.user("app", "readwrite"), await root.service_account(targetUser="app")
         assert await old.may("PUT")
-        app = await root.user("app", secret="another-one")
+        app = await root.user("app", secret="ein Schlüssel")
         assert not await old.may("PUT")
         for status, works in (("disabled", False), ("enabled", True)):
             await root("PUT set-user-status", accessKey="app", status=status)
