@@ -99,7 +99,7 @@ class AdminRequest:
     def iam(self, action: str, **given: str) -> IamRequest:
         """Begin the next action, as a request for a handler of IAM. Raises Refused (AccessDenied)."""
         session = self.call.principal.session
-        if session is not None and not session.has_own_rights:
+        if session is not None and not session.has_own_rights and (session.name or not self.parts.config.s3.like_minio):
             self.call.notes.refuse(reason := "session credentials of a user cannot call IAM")
             raise Refused("AccessDenied", reason)
         self.call = replace(self.call, authority=Authority())

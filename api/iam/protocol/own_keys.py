@@ -30,6 +30,8 @@ def with_own_keys(principal: Principal, facts: Facts) -> Caller:
     is_covered = calls <= _OF_MAIN_KEY if is_main_key else calls & _OF_EVERY_KEY
     if principal.external and principal.session and not calls:  # a sign-in, as to the console
         is_covered = True
+    elif principal.session and not principal.external:  # credentials that a user has lent out must not become lasting
+        is_covered = False
     is_evading = not calls and "svc:durationseconds" in caller.condition_keys  # a key of IAM never expires
     if is_evading or not (is_covered and caller.identity_policies):
         return caller

@@ -15,14 +15,15 @@ PASSWORD = "long-enough"
 
 
 class Admin:
-    def __init__(self, cluster, access=ACCESS, secret=SECRET):
+    def __init__(self, cluster, access=ACCESS, secret=SECRET, token=""):
+        self.token = {"x-amz-security-token": token} if token else {}
         self.cluster, self.key = cluster, Credentials(access, secret)
 
     async def __call__(self, route, body="", expect=200, sent=None, region="", **query):
         method, name = route.split()
         data = (body if isinstance(body, str) else json.dumps(body)).encode()
         target = f"/minio/admin/v3/{name}?{urlencode(sorted(query.items()), doseq=True, quote_via=quote)}"
-        headers = {"host": "test", "x-amz-content-sha256": hashlib.sha256(data).hexdigest()}
+        headers = {"host": "test", "x-amz-content-sha256": hashlib.sha256(data).hexdigest(), **self.token}
         headers |= sign_headers(self.key, method, target, headers, time.time(), "s3", region=region)
         response = await self.cluster.call(method, target, sent or data, headers, key=None)
         assert response.status == expect, (route, response.body)

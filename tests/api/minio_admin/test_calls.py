@@ -1,5 +1,6 @@
 """The calls of `mc admin` change IAM, within the rights of their caller."""
 
+import hashlib
 import json
 import time
 
@@ -9,11 +10,13 @@ import trio
 from api.access.policies.condition_keys import CALL
 from api.http.timestamps import iso_time
 from api.minio_admin.actions import call_facts
+from api.s3.auth.signer import sign_headers
 from api.server.audit_log import AuditLog
 from cluster.config import S3Config
+from cluster.identity import Credentials
 from tests.api.iam.sdk import document
 from tests.api.minio_admin.client import ATTACH, DETACH, PASSWORD, Admin
-from tests.api.s3.signed_client import Client
+from tests.api.s3.signed_client import Client, session
 from tests.api.users import ANN_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
@@ -247,3 +250,22 @@ async def test_the_members_of_a_disabled_group_may_do_nothing():
             await root("PUT set-group-status", group="team", status=status)
             assert (await root("GET group", group="team"))["status"] == status
             assert await app.may("PUT") == (status == "enabled")
+
+
+@pytest.mark.parametrize(("like_minio", "status"), [(True, 200), (False, 403)])
+async def test_like_minio_a_session_administers_and_only_the_main_key_gets_keys_from_iam(like_minio, status):
+    async with running_cluster(s3=S3Config(like_minio=like_minio)) as cluster:
+        root = Admin(cluster)
+        await root("PUT add-canned-policy", minio_policy("admin:ListGroups"), name="groups")
+        await root.user("ann", "groups")
+        await root.service_account(targetUser="ann", accessKey="job", secretKey=PASSWORD)
+        lent = await session(Client(cluster, "ann", PASSWORD), Action="GetSessionToken")
+        temporary = Admin(cluster, lent.access, lent.secret, lent.token)
+        await temporary("GET groups", expect=status)
+        await temporary.service_account(403)
+        for key, expected in (("ann", status), ("job", 403)):
+            body = b"Action=CreateAccessKey&Version=2010-05-08"
+            headers = {"host": "test", "content-type": "application/x-www-form-urlencoded"}
+            headers["x-amz-content-sha256"] = hashlib.sha256(body).hexdigest()
+            headers |= sign_headers(Credentials(key, PASSWORD), "POST", "/", headers, time.time(), "iam")
+            assert (await cluster.call("POST", "/", body, headers, key=None)).status == expected

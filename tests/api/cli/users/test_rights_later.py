@@ -67,7 +67,9 @@ async def test_groups_give_their_rights_to_their_users(tmp_path):
         await ann("cat", "photos/k", code=4)
         await ben("ls", "photos", code=4)
         await trilith("policy", "attach", "AmazonS3ReadOnlyAccess", "--group", "staff")
-        await ben("ls", "photos")
+        for flag, code in (("--disabled", 4), ("--enabled", 0)):
+            await trilith("group", "set", "staff", flag)
+            await ben("ls", "photos", code=code)
         assert (await trilith("group", "ls")).stdout == "staff  read on photos; policy AmazonS3ReadOnlyAccess\n  ben\n"
         await trilith("group", "rm", "staff")
         await ben("cat", "photos/k", code=4)
