@@ -38,6 +38,7 @@ class Answer(Response):
     """A successful response of a `DirectClient`. Header values are Latin-1, as `http.client` returns them."""
 
     def __init__(self, headers: Mapping[str, str], pieces: Iterable[bytes] = ()) -> None:
+        self._key = None
         self.status = 200
         self.headers = HTTPMessage()
         for name, value in headers.items():
