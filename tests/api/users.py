@@ -54,7 +54,7 @@ BAD_USERS: list[tuple[Any, int, str]] = [
     ),
     *(
         (GOOD | {"secret_key": key}, 400, "InvalidArgument")
-        for key in ("", "hidden7", "h" * 129, "hidden ü hidden", "hidden one", "hidden12\n")
+        for key in ("", "hidden7", "h" * 129, "hidden ü hidden ", "hidden one ", "hidden12\n")
     ),
     *((GOOD | {"id": name}, 400, "InvalidArgument") for name in ("", "a b", "a/b", "a" * 129, "ü", "a\0")),
     *((GOOD | {"display_name": name}, 400, "InvalidArgument") for name in ("", "a" * 65, "a\nb", "\0", "\x7f")),
