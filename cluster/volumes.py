@@ -56,6 +56,12 @@ def depth_of(folder: Path) -> int:
     return len(folder.parts) - 1
 
 
+def mount_of(folder: Path) -> str:
+    """Which folder of a file system is mounted where, to hold this folder. Another drive in that place gives the same
+    text. Blocking. Raises OSError."""
+    return " ".join(_mounts().get(_mount_id(folder), "").split(" ")[3:5])
+
+
 def is_mount_point(folder: Path) -> bool:
     """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
     return _mount_id(folder) != _mount_id(folder / "..")

@@ -132,3 +132,77 @@ class ScheduleList(msgspec.Struct, frozen=True):
     """All schedules of full backups."""
 
     schedules: list[ListedSchedule]
+
+
+class _InBackup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    destination: str
+    run: str | None = None
+    bucket: str = ""
+    prefix: str = ""
+
+
+class BackupLs(_InBackup, frozen=True):
+    """One page of a folder in a full backup, or of its buckets. Without a `run`, that is the newest one."""
+
+    after: str = ""
+
+
+class BackupGet(_InBackup, frozen=True):
+    """The options of `trilith backup get --into`. Without `into`, the objects return to their own bucket."""
+
+    into: str = ""
+    overwrite: bool = False
+
+
+class SavedObject(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An object or a version in a backup. A folder or a bucket has only a `key`."""
+
+    key: str
+    size: int | None = None
+    created: str = ""
+    version_id: str = ""
+    delete_marker: bool = False
+
+
+class SavedRunFacts(msgspec.Struct, frozen=True):
+    """A run, which is `whole` unless it is known to lack objects."""
+
+    name: str
+    time: str
+    whole: bool
+
+
+class BackupListing(msgspec.Struct, frozen=True):
+    """The `entries` of one of the `runs`. If there are `more`, they come after the last key."""
+
+    run: str
+    runs: list[SavedRunFacts]
+    entries: list[SavedObject]
+    more: bool
+
+
+class Unextracted(msgspec.Struct, frozen=True):
+    """A key that could not be taken from a backup."""
+
+    key: str
+    code: str
+    message: str
+
+
+class Extracted(msgspec.Struct):
+    """Counts the keys that were `restored`, were `present` already, had something `newer`, were `deleted` at the time
+    of the run, or have `failed`. `versions` with `size` bytes were written, and former ones were `left_out`. The lists
+    have the first 1,000 keys."""
+
+    run: str
+    restored: int = 0
+    present: int = 0
+    newer: int = 0
+    deleted: int = 0
+    failed: int = 0
+    versions: int = 0
+    size: int = 0
+    left_out: int = 0
+    newer_keys: list[str] = []
+    failures: list[Unextracted] = []
+    notes: list[str] = []

@@ -4,27 +4,25 @@ import signal
 import sys
 from pathlib import Path
 
-from api.backup.add import add_run
-from api.backup.connection import connect
+from api.backup.add import add_run, repeat_upkeep
 from cluster.config import FILE_NAME, load
 from cluster.errors import TrilithError, suppress_refused
 from cluster.log import quiet
-from metaraft.protocol.commands.backups import NoteOldRuns
 
 _STOP_S = 10
 """Time after SIGTERM to release the hold and the lock, which otherwise expire (chosen)."""
 
 
 def main(folder: str, destination: str, keep: str) -> None:
-    """Make the run, unless another host was first."""
+    """Make the run if it is still due, or else repeat the upkeep after the last run."""
     quiet()
     signal.signal(signal.SIGTERM, _interrupt)
     try:
+        config = load(Path(folder, FILE_NAME))
         with suppress_refused("BackupNotDue"):
-            config = load(Path(folder, FILE_NAME))
-            if reason := add_run(config, destination, int(keep), scheduled=True).not_removed:
-                with connect(config) as cluster:
-                    cluster.call(cluster.admin.meta.commit, NoteOldRuns(destination, reason))
+            add_run(config, destination, int(keep), scheduled=True)
+            return
+        repeat_upkeep(config, destination, int(keep))
     except (TrilithError, OSError, KeyboardInterrupt) as error:
         sys.exit(str(error))
 

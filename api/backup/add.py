@@ -3,12 +3,14 @@
 * The cluster holds back garbage from before the state is saved until after the last chunk is read, and the lock keeps
   the chunks that the destination had. Both are confirmed before the manifest is written.
 * A chunk that cannot be read is tried again at the end. If it fails again, the manifest names its objects.
+* A run also mends the earlier runs (`api.backup.mending`). The **upkeep** follows it: the removal of old runs, and the
+  extension of the retention.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -23,24 +25,31 @@ from api.backup.catalog import Catalog, in_packs
 from api.backup.connection import Connection, connect
 from api.backup.destination import Destination, Run, new_run_name
 from api.backup.locks import Lock
-from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder
+from api.backup.mending import Mending
+from api.backup.mounts import remember_drive, require_drive
+from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
+from api.backup.retention import extend_retention
 from api.backup.saved import loss_of, open_rows, referenced, rows_of
 from api.backup.streams import SortedRecords, in_threads, packs_at_once
+from api.backup.verify import report_damage
+from api.client.http import status_of
 from api.client.progress import Meter
 from api.events.registry import read_targets
+from api.steward.backups import host_name
 from api.steward.repair.decoding import read_stripe
 from api.steward.repair.located import Located
 from api.steward.repair.rebuild import read_chunk
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.config import Config
+from cluster.disk import FULL
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.sudo import provide_folder, require_access
 from cluster.process import release_memory, use_one_heap
 from cluster.sealing import key_id
-from metaraft.backup.runs import RecordedRun, record_run
+from metaraft.backup.runs import RecordedRun, find_record, record_run, wait_for_turn
 from metaraft.backup.save import Watcher, save
-from metaraft.protocol.commands.backups import BackupProgress
+from metaraft.protocol.commands.backups import BackupProgress, BackupRecord, NoteOldRuns
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
@@ -50,13 +59,15 @@ _CONFIRM_S = 30.0
 
 class Added(msgspec.Struct):
     """A finished run. `is_key_new` is true if no earlier run used the same cluster key. `removal` names the old runs
-    that were removed. If the removal failed, `not_removed` has the reason."""
+    that were removed. If the upkeep failed, `not_removed` has the reason. The earlier `damaged_runs` cannot be restored
+    in full."""
 
     destination: str
     run: Run
     is_key_new: bool
     removal: Removal | None = None
     not_removed: str = ""
+    damaged_runs: list[str] = []
 
 
 def add_run(
@@ -66,37 +77,85 @@ def add_run(
     *,
     scheduled: bool = False,
     read: bool = False,
+    force: bool = False,
     key_file: Path | None = None,
     progress: Meter | None = None,
 ) -> Added:
     """Back up the running cluster to the destination `text`, and then keep only `keep` runs, unless that is 0.
 
-    With `read`, the chunks that the destination has are verified, and damaged ones are sent again. Raises as
-    `record_run`, `open_destination`, `Lock`, `save` and `Destination`.
+    With `read`, all files of the destination are read back. `force` skips `require_drive`. Raises as that function,
+    `wait_for_turn`, `record_run`, `open_destination`, `Lock`, `save` and `Destination`.
     """
     if packs_at_once() == 1:
         use_one_heap()
-    opened = partial(open_destination, text, Path(config.home), config, key_file, progress)
+    name = canonical(text)
     with connect(config) as cluster:
-        if not scheduled:  # a typing error is no failed backup
+        if not scheduled:
+            (progress or Meter(None)).start("waiting for another run", None)
+            cluster.call(wait_for_turn, cluster.admin.meta, name)
+        before = cluster.call(find_record, cluster.admin.meta, name)
+        has_runs = bool(before.schedule or (before.good and before.good.full))
+        if not has_runs:  # a typing error is no failed backup
             _require_place(cluster, text)
-        with _recorded(cluster, canonical(text), scheduled=scheduled) as record:
-            if scheduled and not is_remote(text) and not root_folder(text).is_dir():
-                raise Refused("BadDestination", f"this host has no backup in {text}; its drive may not be mounted")
-            with opened() as destination, Lock(destination.store, exclusive=False).held() as lock:
-                earlier = _earlier_runs(destination)
-                run = _write_state(cluster, destination, record, read=read)
-                cluster.call(record.confirm)
-                lock.require()
-                destination.write_run(run)
-    added = Added(destination.name, run, all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier))
+        with _recorded(cluster, name, scheduled=scheduled) as record:
+            scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
+            opened = partial(open_destination, text, scratch, config, key_file, progress)
+            try:
+                with opened() as destination:
+                    run, earlier = _add(cluster, destination, record, before, read=read, scheduled=scheduled)
+            except (TrilithError, OSError) as error:
+                if scheduled and keep and _is_full(name, error):  # this run would have replaced the oldest one
+                    with suppress(TrilithError, OSError), opened() as destination:
+                        remove_runs(destination, surplus(destination.runs({}), config.cluster_id, max(1, keep - 1)))
+                raise
+            leaving = surplus([*earlier, run], config.cluster_id, keep) if keep else []
+            damaged = [one.name for one in earlier if not one.is_whole and one.name not in leaving]
+            if run.metadata.level >= 5:
+                record.progress = replace(record.progress, mended_files=run.mended_files, damaged_runs=len(damaged))
+        removal, failure = _keep_up(opened, config, keep)
+        if failure:
+            with suppress(TrilithError):  # the caller has the reason too
+                cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+    is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
+    return Added(name, run, is_key_new, removal, failure, damaged)
+
+
+def repeat_upkeep(config: Config, name: str, keep: int) -> None:
+    """Repeat the upkeep after the last run, if it has failed."""
+    with connect(replace(config, chunkd=())) as cluster:
+        record = cluster.call(find_record, cluster.admin.meta, name)
+        if record.needs_upkeep and (is_remote(name) or root_folder(name).is_dir()):
+            _, failure = _keep_up(partial(open_destination, name, scratch_parent(config), config), config, keep)
+            cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+
+
+def _keep_up(
+    opened: Callable[[], AbstractContextManager[Destination]], config: Config, keep: int
+) -> tuple[Removal | None, str]:
+    """Returns what was removed, and what has failed."""
+    removal, failures = None, []
     if keep:
         try:
             with opened() as destination:
-                added.removal = remove_runs(destination, surplus(destination.runs(), config.cluster_id, keep))
+                try:
+                    removal = remove_runs(destination, surplus(destination.runs({}), config.cluster_id, keep))
+                except Corrupt:  # outside the share of the run
+                    report_damage(destination, config)
+                    raise
         except (TrilithError, OSError) as error:
-            added.not_removed = str(error)
-    return added
+            failures.append(f"the space of old runs was not freed: {error}")
+    try:
+        with opened() as destination:
+            extend_retention(destination, config.cluster_id)
+    except (TrilithError, OSError) as error:
+        failures.append(f"the retention was not extended, which needs s3:PutObjectRetention: {error}")
+    return removal, "; ".join(failures)
+
+
+def _is_full(name: str, error: TrilithError | OSError) -> bool:
+    if isinstance(error, OSError):
+        return error.errno in FULL and Path(error.filename or "").is_relative_to(root_folder(name))
+    return status_of(error) == "507" or error.code.endswith("QuotaExceeded")
 
 
 def _require_place(cluster: Connection, text: str) -> None:
@@ -108,17 +167,43 @@ def _require_place(cluster: Connection, text: str) -> None:
             raise Refused("BadDestination", f"write {TARGET}{text} for the target, or ./{text} for a new folder")
         if folder.exists() or not folder.parent.is_dir():
             raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is no folder")
-    provide_folder(root_folder(text))
 
 
-def _earlier_runs(destination: Destination) -> list[Run]:
-    """A damaged run must not prevent a new one. One under an unknown key does: no key would open all files."""
-    unreadable: dict[str, Corrupt | Refused] = {}
-    runs = destination.runs(unreadable)
-    for error in unreadable.values():
-        if isinstance(error, Refused):
-            raise error
-    return runs
+def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
+    """Check the drive of the destination, and return the folder for temporary files."""
+    if not is_remote(name):
+        require_access(Path(name))
+        if not force:
+            require_drive(config, name, has_runs=has_runs)
+        provide_folder(root_folder(name))
+        remember_drive(config, name)
+    return scratch_parent(config)
+
+
+def _add(
+    cluster: Connection,
+    destination: Destination,
+    record: RecordedRun,
+    before: BackupRecord,
+    *,
+    read: bool,
+    scheduled: bool,
+) -> tuple[Run, list[Run]]:
+    """Write a run. Also returns the earlier runs."""
+    record.steps = lambda: destination.steps
+    with Lock(destination.store, exclusive=False).held() as lock:
+        mending = Mending(destination)
+        for error in mending.unreadable.values():
+            # A person can bring an unknown key. A schedule sends everything anew under its own key.
+            if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
+                raise error
+        read |= before.failed is not None and before.failed.code == "BackupDamaged" and not mending.verdicts
+        run = _write_state(cluster, destination, record, mending, read=read)
+        cluster.call(record.confirm)
+        lock.require()
+        destination.write_run(run)
+        mending.settle()
+    return run, mending.runs
 
 
 @contextmanager
@@ -131,7 +216,8 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
         await trio.to_thread.run_sync(ended.result, abandon_on_cancel=True)
 
     with ThreadPoolExecutor(1) as pool:
-        recording = partial(record_run, cluster.admin.meta, name, work, full=True, scheduled=scheduled)
+        host = host_name(cluster.admin.config)
+        recording = partial(record_run, cluster.admin.meta, name, work, full=True, scheduled=scheduled, host=host)
         recorded = pool.submit(cluster.call, recording)
         try:
             either: list[Future[Any]] = [started, recorded]
@@ -145,20 +231,21 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
         ended.set_result(None)
 
 
-def _write_state(cluster: Connection, destination: Destination, record: RecordedRun, *, read: bool) -> Run:
+def _write_state(
+    cluster: Connection, destination: Destination, record: RecordedRun, mending: Mending, *, read: bool
+) -> Run:
     """Write all of a run but its manifest."""
     name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
     destination.write_former_keys()
     destination.progress.start("saving the metadata", None)
     manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=Watcher())
     catalog = Catalog(destination, writes=True)
+    mending.read_packs(catalog, manifest.state_time_ms, everything=read)
     with open_rows(file) as rows:
         chunks = total = 0
         for _, size in referenced(rows):
             chunks, total = chunks + 1, total + size
         present = catalog.select(chunk_id for chunk_id, _ in referenced(rows))
-        if read:
-            catalog.find_damaged(present)
         record.progress = BackupProgress(present.size, total)
         destination.progress.start("sending the content", total - present.size)
         lost = present.missing
@@ -171,7 +258,7 @@ def _write_state(cluster: Connection, destination: Destination, record: Recorded
     metadata_parts = destination.write_metadata(name, file)
     record.progress = replace(record.progress, done_bytes=total, lost_chunks=loss.chunks)
     assert destination.own_keys is not None, "it was opened for a cluster"
-    return Run(
+    run = Run(
         name=name,
         metadata=manifest,
         metadata_parts=len(metadata_parts),
@@ -182,7 +269,9 @@ def _write_state(cluster: Connection, destination: Destination, record: Recorded
         sent_bytes=catalog.written_bytes + sum(id_parts) + sum(metadata_parts),
         cluster_keys=tuple(key_id(key).hex() for key in destination.own_keys.all),
         lost=loss,
+        folder=admin.config.home if admin.config.home.isprintable() else "",
     )
+    return mending.mend(catalog, run)
 
 
 def _send(

@@ -6,22 +6,22 @@
 * If several packs have a chunk, the newest one counts. So a chunk that is sent again replaces a damaged one.
 """
 
-import errno
 import os
 import re
 import secrets
 import struct
 import threading
 from collections.abc import Buffer, Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
-from itertools import count, groupby
+from contextlib import nullcontext, suppress
+from itertools import chain, count, groupby
 from typing import NamedTuple
 
 from api.backup import blobs
 from api.backup.destination import Destination
+from api.backup.stores import FolderStore
 from api.backup.streams import Lookup, SortedRecords, in_threads, packs_at_once, split
 from chunkd.protocol.chunk_format import ID_BYTES, name_chunk
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 
 PACK_BYTES = 16 * MIB
@@ -75,6 +75,15 @@ def decode_entries(records: Iterable[bytes]) -> list[Entry]:
     return [Entry._make(_ENTRY.unpack(record)) for record in records]
 
 
+def _id_first(entry: Entry) -> bytes:
+    return entry.chunk_id + _ENTRY.pack(*entry)[:-ID_BYTES]
+
+
+def _pack_of(record: bytes) -> bytes:
+    """The id of the pack in a result of `_id_first`."""
+    return record[ID_BYTES : ID_BYTES + _PACK_ID_BYTES]
+
+
 def pack_name(pack_id: bytes) -> str:
     return f"packs/{pack_id.hex()[:5]}/{pack_id.hex()[5:]}"
 
@@ -94,15 +103,17 @@ def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[li
 
 
 class Catalog:
-    """The chunks that a destination had when this was made. Raises as `Destination`.
+    """The chunks that a destination had when this was made, and the chunks written since. Raises as `Destination`.
 
-    Unless it `writes`, it skips the files that need another key or a later program. `index_files` had `indexed`
-    entries, and `damaged` describes those that could not be read. `written_bytes` counts packs and index files.
+    It skips the files that need another key, and unless it `writes` also the files that need a later program. Unless it
+    `scans`, it knows only indexed packs. `index_files` had `indexed` entries, and the `damaged` ones could not be read.
+    `written_bytes` counts packs and index files.
     """
 
-    def __init__(self, destination: Destination, *, writes: bool = False) -> None:
+    def __init__(self, destination: Destination, *, writes: bool = False, scans: bool = True) -> None:
         self._destination = destination
-        self._skipped = {"BackupDamaged"} if writes else {"BackupDamaged", "NoClusterKey", "BackupFormat"}
+        self._skipped = {"BackupDamaged", "NoClusterKey", *(() if writes else ("BackupFormat",))}
+        self._bad = SortedRecords(destination.scratch)  # the records of `_by_id` whose chunks are damaged
         self._lock = threading.Lock()
         self._unindexed: list[bytes] = []  # the entries of each pack
         self.damaged: list[str] = []
@@ -116,12 +127,13 @@ class Catalog:
                 self._entries.add(record)
         self._packs = SortedRecords(destination.scratch, self._list_packs())
         self._numbers = count(int.from_bytes(max(self._packs, default=b"")[:4]) + 1)
-        for entries in in_threads(self._scan, (pack_id for pack_id, _, known in self.packs() if not known)):
+        unindexed = (pack_id for pack_id, _, known in self.packs() if not known)
+        for entries in in_threads(self._scan, unindexed) if scans else ():
             for entry in entries:
                 self._entries.add(_ENTRY.pack(*entry))
             if writes:
                 self.add_to_index(entries)
-        by_id = (one.chunk_id + _ENTRY.pack(*one)[:-ID_BYTES] for _, _, entries in self.packs() for one in entries)
+        by_id = (_id_first(one) for _, _, entries in self.packs() for one in entries)
         self._by_id = SortedRecords(destination.scratch, by_id)
 
     def packs(self) -> Iterator[tuple[bytes, int, list[Entry]]]:
@@ -132,43 +144,60 @@ class Catalog:
             yield pack_id, size, [entry for entry in decode_entries(entries.take(pack_id)) if entry.end <= size]
 
     def select(self, chunk_ids: Iterable[bytes]) -> Selection:
-        """Find the chunks with these sorted ids."""
+        """Find the chunks with these sorted ids. A chunk that was found damaged is missing."""
         entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
-        stored, size = Lookup(self._by_id), 0
+        stored, bad, size = Lookup(self._by_id), Lookup(self._bad), 0
         for chunk_id in chunk_ids:
-            if found := stored.take(chunk_id):
+            if (found := stored.take(chunk_id)) and not bad.take(found[-1]):
                 entries.add(found[-1][ID_BYTES:] + chunk_id)
                 size += int.from_bytes(found[-1][-4:])
             else:
                 missing.add(chunk_id)
         return Selection(entries, size, missing)
 
+    def select_packs(self, is_chosen: Callable[[str], bool]) -> Selection:
+        """The chunks that count in the packs whose names are chosen."""
+        newest = (max(records) for _, records in groupby(self._by_id, lambda record: record[:ID_BYTES]))
+        return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_of(record))))
+
+    def finder(self) -> Callable[[bytes], list[Entry]]:
+        """A function for any thread that returns all entries of a chunk, the newest first."""
+        find = self._by_id.index()
+        return lambda chunk_id: decode_entries(record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id)))
+
     def read(self, entries: Sequence[Entry]) -> list[Content]:
         """Read chunks of one pack, given in their order, with one request. Damaged chunks are left out."""
-        start = entries[0].offset
+        destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
         try:
-            data = memoryview(self._destination.store.read(pack_name(entries[0].pack_id), start, entries[-1].end))
-        except OSError as error:
-            if error.errno != errno.EIO:
-                raise
+            data = memoryview(destination.fetch(name, start, entries[-1].end))
+        except Corrupt:
             # A bad sector costs only its chunk.
-            return [content for entry in entries for content in self.read([entry])] if len(entries) > 1 else []
+            is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
+            return [content for entry in entries for content in self.read([entry])] if is_divisible else []
         found = ((entry, self._open(data[entry.offset - start : entry.end - start])) for entry in entries)
-        return [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
+        good = [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
+        if len(good) < len(entries):
+            destination.note_damage(name, "has chunks that cannot be read")
+        return good
 
-    def find_damaged(self, selection: Selection, on_pack: Callable[[str], object] = lambda _name: None) -> None:
-        """Read all selected chunks, and add the damaged ones to the missing ones."""
+    def find_damaged(self, selection: Selection, *, skips_archived: bool = False) -> None:
+        """Read all selected chunks. The damaged ones are missing from later selections."""
 
         def damaged(entries: list[Entry]) -> list[Entry]:
-            good = {content.chunk_id for content in self.read(entries)}
             self._destination.progress.add(sum(entry.size for entry in entries))
-            return [entry for entry in entries if entry.chunk_id not in good]
+            with suppress_refused("InvalidObjectState") if skips_archived else nullcontext():
+                good = {content.chunk_id for content in self.read(entries)}
+                return [entry for entry in entries if entry.chunk_id not in good]
+            return []
 
         self._destination.progress.start("verifying the content", selection.size)
-        for entries in filter(None, in_threads(damaged, selection.by_pack())):
-            on_pack(pack_name(entries[0].pack_id))
-            for entry in entries:
-                selection.missing.add(entry.chunk_id)
+        for entry in chain.from_iterable(in_threads(damaged, selection.by_pack())):
+            self._bad.add(_id_first(entry))
+
+    def damaged_packs(self) -> Iterator[bytes]:
+        """The pack of each chunk that was found damaged, and was not sent again."""
+        stored = Lookup(self._by_id)
+        return (_pack_of(record) for record in self._bad if stored.take(record[:ID_BYTES])[-1:] == [record])
 
     # ---- writing, by any number of threads
 
@@ -184,6 +213,8 @@ class Catalog:
             self._destination.store.write(pack_name(pack_id), pieces)
             with self._lock:
                 self.written_bytes += entries[-1].end
+                for entry in entries:
+                    self._by_id.add(_id_first(entry))
             self.add_to_index(entries)
 
     def add_to_index(self, entries: Iterable[Entry]) -> None:
@@ -207,7 +238,8 @@ class Catalog:
         except (Corrupt, Refused) as error:
             if error.code not in self._skipped:
                 raise
-            self.damaged.append(error.message)
+            self._destination.damaged[name] = error.message
+            self.damaged.append(name)
             return b""
         self._destination.progress.add(len(data))
         return data
@@ -218,15 +250,16 @@ class Catalog:
                 yield bytes.fromhex(name[1] + name[2]) + file.size.to_bytes(8)
 
     def _scan(self, pack_id: bytes) -> list[Entry]:
-        data = memoryview(self._destination.store.read(pack_name(pack_id)))
-        self._destination.progress.add(len(data))
         entries, offset = [], 0
         with suppress(Corrupt):  # nothing says where the blob after a damaged header begins
+            data = memoryview(self._destination.fetch(pack_name(pack_id)))
+            self._destination.progress.add(len(data))
             while offset < len(data):
                 length = blobs.length(data[offset:])
                 if content := self._open(data[offset : offset + length]):
                     entries.append(Entry(pack_id, offset, len(content.data), content.chunk_id))
                 offset += length
+        self._destination.damaged.pop(pack_name(pack_id), None)  # if a run needs its chunks, these are missing
         return entries
 
     def _open(self, blob: memoryview) -> Content | None:

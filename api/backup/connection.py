@@ -3,13 +3,14 @@
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass
 
 import trio
 
 from api.admin.action import Admin, connected
 from cluster.config import Config
+from metaraft.protocol.client import MetaClient
 
 _CHUNKS_AT_ONCE = 24
 """For each pack. With four packs at a time, that keeps 72 disks busy (chosen)."""
@@ -17,9 +18,10 @@ _CHUNKS_AT_ONCE = 24
 
 @dataclass(frozen=True)
 class Connection:
-    """Only functions that are passed to `call` and `map` may use the members and disks of `admin`."""
+    """Only functions that are passed to `call` and `map` may use `admin` and its `client` of the members."""
 
     admin: Admin
+    client: MetaClient
     _token: trio.lowlevel.TrioToken
 
     def call[*A, R](self, function: Callable[[*A], Awaitable[R]], *arguments: *A) -> R:
@@ -49,11 +51,18 @@ class Connection:
 @contextmanager
 def connect(config: Config) -> Iterator[Connection]:
     """Connect as the operator. Raises Refused (BadKeys)."""
-    opened, closing = Future[Connection](), threading.Event()
+    with in_background(connected(config)) as ((meta, nodes), token):
+        yield Connection(Admin(config, meta, nodes), meta, token)
+
+
+@contextmanager
+def in_background[T](context: AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
+    """Enter a context in an event loop of its own."""
+    opened, closing = Future[tuple[T, trio.lowlevel.TrioToken]](), threading.Event()
 
     async def serve() -> None:
-        async with connected(config) as (meta, nodes):
-            opened.set_result(Connection(Admin(config, meta, nodes), trio.lowlevel.current_trio_token()))
+        async with context as value:
+            opened.set_result((value, trio.lowlevel.current_trio_token()))
             await trio.to_thread.run_sync(closing.wait, abandon_on_cancel=True)
 
     def run() -> None:

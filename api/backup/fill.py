@@ -16,11 +16,11 @@ import msgspec
 import trio
 
 from api.admin.action import Admin
-from api.backup.catalog import Catalog, Content, Entry
+from api.backup.catalog import Catalog, Content
 from api.backup.connection import Connection, connect
 from api.backup.destination import Destination
 from api.backup.locks import Lock
-from api.backup.opening import open_destination
+from api.backup.opening import open_destination, scratch_parent
 from api.backup.streams import SortedRecords, in_threads
 from api.client.progress import Meter
 from api.data.chunk_rows import QUERIED_MAX, read_named
@@ -47,7 +47,7 @@ class Filled(msgspec.Struct):
 
 def fill_from(config: Config, text: str, key_file: Path | None = None, progress: Meter | None = None) -> Filled:
     """Raises Unavailable (TooFewDisks) if no disk takes a chunk, and as `open_destination`, `Lock` and the metadata."""
-    with open_destination(text, Path(config.home), config, key_file, progress) as destination:
+    with open_destination(text, scratch_parent(config), config, key_file, progress) as destination:
         if not destination.runs({}):
             destination.choose(None)  # raises the reason
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:
@@ -62,7 +62,7 @@ def _fill(cluster: Connection, destination: Destination) -> Filled:
     selection = catalog.select(lost)
     done = Filled(missing=sum(1 for _ in lost))
     destination.progress.start("restoring the content", selection.size)
-    for sizes in in_threads(partial(_fill_pack, cluster, catalog), selection.by_pack()):
+    for sizes in in_threads(lambda entries: fill_chunks(cluster, catalog.read(entries)), selection.by_pack()):
         done = Filled(done.chunks + len(sizes), done.size + sum(sizes), done.missing - len(sizes))
         destination.progress.add(sum(sizes))
     return done
@@ -86,30 +86,36 @@ async def _unreadable(admin: Admin, chunks: Sequence[ListedChunk]) -> list[Liste
     return [chunk for chunk in chunks if Located.of(chunk, found).confirmed().state == "lost"]
 
 
-def _fill_pack(cluster: Connection, catalog: Catalog, entries: list[Entry]) -> list[int]:
-    """Store chunks of one pack under all their schemes, and return the sizes of those that were intact."""
-    admin, contents = cluster.admin, {content.chunk_id: content for content in catalog.read(entries)}
+async def lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
+    """Which of these chunks the cluster references and cannot read."""
+    return {chunk.chunk_id for chunk in await _unreadable(admin, await read_named(admin.meta, chunk_ids))}
+
+
+def fill_chunks(cluster: Connection, saved: list[Content]) -> list[int]:
+    """Store chunks under all their schemes, and return their sizes."""
+    admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
     rows = [chunk for chunk in cluster.call(read_named, admin.meta, [*contents]) if chunk.chunk_id in contents]
     for scheme in {chunk.scheme for chunk in rows}:
         ids = (chunk.chunk_id for chunk in rows if chunk.scheme == scheme)
         for batch in batched(ids, QUERIED_MAX // scheme.disks, strict=False):
-            chunks = [(chunk_id, _files(scheme, contents[chunk_id])) for chunk_id in batch]
-            stored = cluster.map(partial(_store, admin, cluster.call(admin.space), scheme), chunks)
+            chunks = [(chunk_id, files_of(scheme, contents[chunk_id])) for chunk_id in batch]
+            stored = cluster.map(partial(store_files, admin, cluster.call(admin.space), scheme), chunks)
             cluster.call(admin.meta.commit, AddHolders(scheme, tuple(chain.from_iterable(stored))))
     return [len(content.data) for content in contents.values()]
 
 
-def _files(scheme: Scheme, content: Content) -> list[Fragment]:
+def files_of(scheme: Scheme, content: Content) -> list[Fragment]:
+    """The fragments of a chunk, or the chunk itself."""
     data = memoryview(content.data)
     if not isinstance(scheme, Coded):
         return [Fragment(content.chunk_id, content.hashes, data, b"")]
     return encode(scheme, data, content.hashes, memoryview(bytearray(scheme.m * Shape(scheme, len(data)).slice_bytes)))
 
 
-async def _store(
+async def store_files(
     admin: Admin, space: SpaceInfo, scheme: Scheme, chunk: tuple[bytes, list[Fragment]]
 ) -> list[StoredChunk]:
-    """Store the files of a chunk. The next disk replaces one that fails."""
+    """Store the files of a chunk. The next disk replaces one that fails. Raises Unavailable (TooFewDisks)."""
     chunk_id, files = chunk
     usable = {node.disk_id: node for node in admin.nodes.for_put(chunk_id, space, scheme.pool)}
     holders: list[list[bytes]] = [[] for _ in files]

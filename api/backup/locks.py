@@ -16,11 +16,15 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from api.backup.stores import Listed, Store
+from api.backup.stores import HOLE, Listed, Store
+from api.client.http import status_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.process import start_time
 
 EXPIRY_S = 1200.0
+WAIT_S = 60.0
+"""How long a command waits for the lock (chosen: longer than a replaced run goes on)."""
+
 _RENEWAL_S = 60.0
 _NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-[0-9a-f]+")
 
@@ -58,19 +62,18 @@ class Lock:
         """Raises Unavailable (DestinationBusy). With `if_writable`, a store that refuses the file stays unlocked."""
         try:
             self._write()
-        except (Refused, OSError):
-            if not if_writable:
+        except (TrilithError, OSError) as error:
+            if not if_writable or not (isinstance(error, Refused | OSError) or status_of(error) == "507"):
                 raise
             yield self
             return
         try:
-            self._refuse_others()
+            self._wait_for_others()
             with repeating(self._renew, _RENEWAL_S):
                 yield self
         finally:
             with suppress(TrilithError, OSError):  # it expires
-                if not self._store.delete(self._name, or_hide=True):
-                    self._store.write(self._name, [])
+                self._store.discard(self._name)
 
     def require(self) -> None:
         """Raises Unavailable (LockExpired) unless the lock has been held without a gap."""
@@ -79,12 +82,24 @@ class Lock:
 
     def _write(self) -> None:
         began = _now()
-        self._store.write(self._name, [b"held\n"])
+        self._store.write(self._name, [HOLE])
         self.require()
         self._written_at = began
 
     def _renew(self) -> None:
         with suppress(TrilithError, OSError):  # `require` reports it
+            self._write()
+
+    def _wait_for_others(self) -> None:
+        deadline, pause_s = _now() + WAIT_S, 0.2
+        while True:
+            try:
+                return self._refuse_others()
+            except Unavailable as error:
+                if error.code != "DestinationBusy" or _now() >= deadline:
+                    raise
+            self._store.discard(self._name)  # the other process may be waiting too
+            time.sleep(pause_s := min(WAIT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
             self._write()
 
     def _refuse_others(self) -> None:
@@ -109,7 +124,7 @@ class Lock:
 
 def _has_ended(lock: Listed, name: re.Match[str], now_s: float) -> bool:
     is_dead = name[2] == _machine() and start_time(int(name[3])) != int(name[4])
-    return is_dead or not lock.size or now_s - lock.written_s > EXPIRY_S
+    return is_dead or not lock.size or abs(now_s - lock.written_s) > EXPIRY_S
 
 
 def _machine() -> str:

@@ -24,13 +24,14 @@ from api.events.targets import destination_of
 from api.replication.client import TargetClient
 from api.steward.backups import ROOT
 from cluster.config import Config
-from cluster.disk import lock_file
+from cluster.disk import FULL, lock_file
 from cluster.errors import Refused
 from cluster.identity import read_cluster_keys
 from cluster.local.sudo import as_caller, readable, require_access
 from cluster.outside_proxy import set_proxy
 from cluster.sealing import ClusterKeys, Sealer
 from metaraft.protocol.targets import Target
+from metaraft.snapshot.snapshot_file import roomy_folder
 
 TARGET = "target:"
 
@@ -71,12 +72,13 @@ def canonical(text: str) -> str:
 @contextmanager
 def open_destination(
     text: str,
-    scratch_parent: Path,
+    parent: Path,
     config: Config | None = None,
     key_file: Path | None = None,
     progress: Meter | None = None,
 ) -> Iterator[Destination]:
     """Open a destination with the keys of a cluster and those in `key_file`. Only a target needs that cluster to run.
+    Its scratch folder is made in `parent`.
 
     Raises Refused (BadDestination, NoSuchTarget, NoClusterKey, NoKeys), and the errors of the store.
     """
@@ -89,7 +91,7 @@ def open_destination(
             store = stack.enter_context(closing(_bucket(name, config, keys)))
         else:
             require_access(root_folder(name))
-        scratch = stack.enter_context(scratch_folder(scratch_parent))
+        scratch = stack.enter_context(scratch_folder(parent))
         yield Destination(name, store, scratch, *keys, progress=progress or Meter(None))
 
 
@@ -134,6 +136,11 @@ def _from_environment(endpoint: str, bucket: str) -> tuple[Target, senders.Desti
     return target, login
 
 
+def scratch_parent(config: Config | None) -> Path:
+    """The folder for a command's temporary files."""
+    return Path(tempfile.gettempdir()) if config is None else roomy_folder(Path(config.home), Path(config.base))
+
+
 def remove_abandoned_scratch(parent: Path) -> None:
     """Delete the scratch folders of killed commands, because each may have a copy of the metadata."""
     for lock in parent.glob(f"{_SCRATCH}*/lock"):
@@ -152,5 +159,9 @@ def scratch_folder(parent: Path) -> Iterator[Path]:
         try:
             Path(name, "new").rename(Path(name, "lock"))
             yield Path(name)
+        except OSError as error:
+            if error.errno not in FULL or error.filename:
+                raise
+            raise OSError(error.errno, error.strerror, name) from error  # the error of a write names no file
         finally:
             os.close(descriptor)

@@ -34,7 +34,7 @@ class Removal(msgspec.Struct):
 def surplus(runs: Iterable[Run], cluster_id: str, keep: int) -> list[str]:
     """The names of a cluster's runs before its newest `keep`. Its newest run without a loss is never among them."""
     own = [run for run in runs if run.metadata.cluster_id == cluster_id]
-    whole = [run for run in own if not run.lost.objects][-1:]
+    whole = [run for run in own if run.is_whole][-1:]
     return [run.name for run in own[:-keep] if run not in whole]
 
 
@@ -65,6 +65,7 @@ class _Freeing:
         self._done = done
         self._runs = destination.runs()
         self._catalog = Catalog(destination, writes=True)
+        self._lacks_chunks = False
         self._deleted = SortedRecords(destination.scratch)
 
     def run(self) -> None:
@@ -73,7 +74,8 @@ class _Freeing:
         for run in self._runs:  # merged one by one, so that the scratch folder has each id at most twice
             merged = heapq.merge(needed, destination.chunk_ids(run))
             needed = SortedRecords(destination.scratch, (chunk_id for chunk_id, _ in groupby(merged)))
-        live = self._catalog.select(needed).entries
+        live, _, missing = self._catalog.select(needed)
+        self._lacks_chunks = bool(missing)
         destination.progress.start("freeing space", None)
         kept = tuple(f"states/{run.name}." for run in self._runs)
         for file in chain(store.files("states"), store.files(UNFINISHED)):
@@ -94,7 +96,9 @@ class _Freeing:
     def _sparse(self, live: SortedRecords) -> Iterator[_Pack]:
         """The packs of which less than half is needed."""
         lookup = Lookup(live)
-        for pack_id, size, _ in self._catalog.packs():
+        for pack_id, size, entries in self._catalog.packs():
+            if not entries and self._lacks_chunks:  # it could not be read, and may have these chunks
+                continue
             pack = _Pack(pack_id, size, decode_entries(lookup.take(pack_id)))
             if not pack.live or 2 * pack.live_bytes() < size:
                 yield pack

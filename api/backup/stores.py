@@ -12,17 +12,22 @@ from typing import NamedTuple, Protocol
 
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
-from api.client.s3_writes import md5_header
+from api.client.s3_writes import lasting_lock, lock_in, md5_header, raise_lock
 from api.http.timestamps import parse_iso_ms
+from api.s3.formats.locks import parse_configuration
 from cluster.disk import sync_directory, sync_file
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
+from metaraft.protocol.locks import Lock, Retention
 
 FILE_BYTES_MAX = 32 * MIB
 """No file of a destination is longer."""
 
 UNFINISHED = "unfinished"
 """The folder in which files are written before they get their names."""
+
+HOLE = b"\0"
+"""A file with this content takes no block in a folder, so a full drive accepts it."""
 
 _READ_ATTEMPTS = 4
 _VERSIONS_MAX = 100_000
@@ -52,6 +57,11 @@ class Store(Protocol):
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
         """Delete a file for good, and return whether the store allows that. `or_hide` accepts a delete marker."""
 
+    def discard(self, name: str) -> None:
+        """Delete or hide a file, or else empty it."""
+        if not self.delete(name, or_hide=True):
+            self.write(name, [])
+
 
 class FolderStore(Store):
     """A folder that only its owner can enter. The first write creates it."""
@@ -71,21 +81,27 @@ class FolderStore(Store):
             _create_folder(file.parent)
         try:
             with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
-                opened.writelines(pieces)
+                if pieces == [HOLE]:
+                    opened.truncate(len(HOLE))
+                else:
+                    opened.writelines(pieces)
                 sync_file(opened)
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # the cache is for the cluster
             draft.replace(file)
         except OSError as error:  # the error of a write names no file
             raise OSError(error.errno, error.strerror, str(self._root)) from error
         finally:
-            draft.unlink(missing_ok=True)
+            with suppress(OSError):
+                draft.unlink()
         sync_directory(file.parent)
 
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
         try:
             with (self._root / name).open("rb") as opened:
                 opened.seek(start)
-                return opened.read(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
+                data = opened.read(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
+                os.posix_fadvise(opened.fileno(), start, len(data), os.POSIX_FADV_DONTNEED)  # a cache would hide damage
+                return data
         except FileNotFoundError:
             return b""
 
@@ -182,6 +198,25 @@ class BucketStore(Store):
                     raise
             return True
         return False
+
+    def retention(self, file: Listed) -> Retention | None:
+        """The retention of a file, as the file or else the bucket's default shows it. Each needs another right."""
+        with self._client() as client:
+            found = lock_in(client.headers("HEAD", self._path(file.name))).retention
+            if found is not None:
+                return found
+            try:
+                default = parse_configuration(client.document(path_of(self._bucket), {"object-lock": ""})).default
+            except TrilithError:  # stores without object lock answer in many ways
+                return None
+        return None if default is None else default.starting(int(1000 * file.written_s))
+
+    def retain(self, retention: Retention, name: str) -> None:
+        """Lock a file at least this long."""
+        with self._client() as client:
+            present = lock_in(client.headers("HEAD", self._path(name)))
+            mode = (lasting_lock(present, 1000 * time.time()).retention or retention).mode  # a change needs a bypass
+            raise_lock(client, self._path(name), {}, present, Lock(Retention(mode, retention.until_ms)))
 
     def _delete(self, path: str, *, by_version: bool) -> None:
         with self._client() as client:

@@ -4,9 +4,12 @@ import heapq
 import os
 import tempfile
 import weakref
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from itertools import groupby, pairwise
 from pathlib import Path
 
@@ -48,6 +51,18 @@ class SortedRecords:
             self._append(self._merged(self._bounds[: _MERGED_MAX + 1]))
             del self._bounds[:_MERGED_MAX]
         return self._merged(self._bounds)
+
+    def index(self) -> Callable[[bytes], list[bytes]]:
+        """A function that finds the present records by their beginning, in any order and from any thread."""
+        self._append(iter(self))
+        del self._bounds[:-2]
+        offsets = range(self._bounds[0], self._bounds[1], self._size or 1)
+
+        def find(beginning: bytes) -> list[bytes]:
+            first = bisect_left(offsets, beginning, key=partial(os.pread, self._file.fileno(), self._size))
+            return Lookup(self._read(offsets[first], offsets.stop) if first < len(offsets) else ()).take(beginning)
+
+        return find
 
     def _spill(self) -> None:
         if self._unsorted:
@@ -95,11 +110,14 @@ def packs_at_once() -> int:
     return max(1, min(4, memory_bytes() // (384 * MIB)))
 
 
-def in_threads[T, R](function: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """As `map`, with several calls at once. When it raises, no call is running."""
-    threads = packs_at_once()
+def in_threads[T, R](
+    function: Callable[[T], R], items: Iterable[T], threads: int = 0, stop: Callable[[], object] = lambda: None
+) -> Iterator[R]:
+    """As `map`, with several calls at once. When it raises, no call is running; `stop` may end them early."""
+    threads = threads or packs_at_once()
     running: deque[Future[R]] = deque()
-    with ThreadPoolExecutor(threads) as pool:
+    with ThreadPoolExecutor(threads) as pool, ExitStack() as ending:
+        ending.callback(stop)
         for item in items:
             if len(running) == threads:
                 yield running.popleft().result()

@@ -70,6 +70,8 @@ _BACKUP = {
     "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
     "remove": ".metadata.full_backup:remove",
+    "ls": ".metadata.extract:ls",
+    "get": ".metadata.extract:get",
     "schedules": ".metadata.schedules:schedules",
     "unschedule": ".metadata.schedules:unschedule",
     "verify": ".metadata.backup:verify",
@@ -111,6 +113,7 @@ _BACKUP_HELP = """Back up a cluster, and restore it.
 
 \b
 trilith backup add /mnt/backup --full --every 1d --keep 7
+trilith backup get /mnt/backup photos/cat.jpg --into photos
 trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
 
 A full backup has everything but cluster.key. Without --full, a backup is one file with only the metadata."""

@@ -37,7 +37,7 @@ class Verbs(click.Group):
     ) -> None:
         super().__init__(*args, **others)
         self._sources = sources
-        self._synonyms = {**_SYNONYMS, **former}
+        self._synonyms = {name: verb for name, verb in {**_SYNONYMS, **former}.items() if name not in sources}
         self._unlisted = unlisted
 
     def other_names(self) -> list[str]:

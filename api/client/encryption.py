@@ -22,8 +22,8 @@ def named_key_headers(name: str | None) -> dict[str, str]:
     return {_SSE: "AES256"} if name is None else {_SSE: "aws:kms", f"{_SSE}-aws-kms-key-id": name}
 
 
-def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, str]:
-    """The headers for SSE-C with the key in a file. Raises Refused (InvalidArgument), OSError."""
+def read_customer_key(file: Path) -> bytes:
+    """The key for SSE-C in a file. Raises Refused (InvalidArgument), OSError."""
     key = read_bytes(file)
     if len(key) != _KEY_BYTES:
         with contextlib.suppress(ValueError):
@@ -31,6 +31,12 @@ def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, st
             key = bytes.fromhex(text) if len(text) == 2 * _KEY_BYTES else base64.b64decode(text, validate=True)
     if len(key) != _KEY_BYTES:
         raise Refused("InvalidArgument", f"{file} must have a key of {_KEY_BYTES} bytes: raw, in hex or in base64")
+    return key
+
+
+def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, str]:
+    """The headers for SSE-C with the key in a file. Raises as `read_customer_key`."""
+    key = read_customer_key(file)
     prefix, md5 = _SOURCE_SSE if of_source else _SSE, hashlib.md5(key, usedforsecurity=False).digest()
     values = {"algorithm": "AES256", "key": base64.b64encode(key).decode(), "key-md5": base64.b64encode(md5).decode()}
     return {f"{prefix}-customer-{name}": value for name, value in values.items()}

@@ -198,13 +198,18 @@ class ObjectKeys:
             return ObjectKey(secret, hides_digests=encryption.mode != "s3")
         if customer_key is None:
             raise Refused("InvalidRequest", if_missing)
-        try:
-            secret = unseal(customer_key, "object key", encryption.key.sealed, _CUSTOMER_BINDING)
-        except Corrupt as error:
-            if error.code != "WrongKey":
-                raise
-            raise Refused("WrongCustomerKey", "The object is encrypted with another key than the one sent.") from None
-        return ObjectKey(secret, hides_digests=True)
+        return open_with_customer_key(encryption, customer_key)
+
+
+def open_with_customer_key(encryption: Encryption, customer_key: bytes) -> ObjectKey:
+    """Raises Refused (WrongCustomerKey), Corrupt."""
+    try:
+        secret = unseal(customer_key, "object key", encryption.key.sealed, _CUSTOMER_BINDING)
+    except Corrupt as error:
+        if error.code != "WrongKey":
+            raise
+        raise Refused("WrongCustomerKey", "The object is encrypted with another key than the one sent.") from None
+    return ObjectKey(secret, hides_digests=True)
 
 
 def _arn(name: Name, *, bucket_key: bool) -> str:

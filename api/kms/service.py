@@ -72,8 +72,11 @@ class KeyService:
             await trio.sleep_forever()
         finally:
             with trio.move_on_after(1, shield=True):
-                for vault in [*self._vaults.values()]:
-                    await vault.aclose()
+                await self.aclose()
+
+    async def aclose(self) -> None:
+        for vault in [*self._vaults.values()]:
+            await vault.aclose()
 
     def arn(self, name: str) -> str:
         """The ARN of a key, in responses and for policies."""
@@ -160,9 +163,7 @@ class KeyService:
         except Refused:
             self.refused[key.key_id] = wrapped
             raise
-        if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
-            raise Corrupt("BadSeal", "the object's key was wrapped for another mode or encryption context")
-        return plain[:KEY_BYTES]
+        return unbound(plain, associated)
 
     def _bytes_of(self, known: _Known, version: KeyVersion) -> bytes:
         if version.number not in known.versions:
@@ -239,6 +240,13 @@ class KeyService:
             self._known.clear()
         known = self._known[name] = _Known(found.key, found.access_revision)
         return known
+
+
+def unbound(plain: bytes, associated: bytes) -> bytes:
+    """The key in what Vault has decrypted. Raises Corrupt (BadSeal)."""
+    if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
+        raise Corrupt("BadSeal", "the object's key was wrapped for another mode or encryption context")
+    return plain[:KEY_BYTES]
 
 
 def _removed(name: str) -> Refused:

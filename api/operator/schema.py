@@ -447,6 +447,8 @@ class BackupFacts(msgspec.Struct):
     failures: int = 0
     error: str = ""
     progress: float | None = None
+    mended_files: int = 0
+    damaged_runs: int = 0
 
 
 class StatusFacts(msgspec.Struct):

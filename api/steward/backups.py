@@ -14,11 +14,12 @@ import trio
 
 from api.workers.worker import Worker
 from cluster.config import Config
+from cluster.local.hosts import own_host
 from cluster.log import get_logger
 from cluster.process import end_with_parent
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, BackupRecord
+from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 ROOT = "trilith-backup"
@@ -30,7 +31,10 @@ POLL_S = 5.0
 AFTER_FAILURE_S = 20.0
 WITHOUT_FOLDER_S = 120.0
 """How long a host leaves a due run to the others if its own last run has failed, and if it lacks the folder (chosen).
-A run without the folder writes nothing, and records the failure."""
+The host of the last good run reports a missing folder after the shorter time."""
+
+UPKEEP_S = 120.0
+"""The first wait before a failed upkeep is repeated (chosen). It grows with the age of the failure, up to an hour."""
 
 _log = get_logger("steward")
 
@@ -43,6 +47,7 @@ class ScheduledBackups:
         self._meta = MetaCalls(meta, config.timings)
         self._nursery = nursery
         self._busy: set[str] = set()
+        self._upkeep_ms: dict[str, int] = {}  # the date of the last attempt, by destination
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:
@@ -55,7 +60,17 @@ class ScheduledBackups:
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
                 self._nursery.start_soon(self._attempt, record, (found.now_ms - record.due_ms) / 1000)
+            elif is_idle and self._is_upkeep_due(record, found.now_ms):
+                self._busy.add(record.destination)
+                self._upkeep_ms[record.destination] = found.now_ms
+                self._nursery.start_soon(self._attempt, record, 0.0)
         return POLL_S
+
+    def _is_upkeep_due(self, record: BackupRecord, now_ms: int) -> bool:
+        if record.good is None or not record.needs_upkeep:
+            return False
+        last_ms = max(record.good.ended_ms, self._upkeep_ms.get(record.destination, 0))
+        return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * UPKEEP_S, last_ms - record.good.ended_ms))
 
     async def _attempt(self, record: BackupRecord, late_s: float) -> None:
         run = partial(self._run, record, late_s)
@@ -70,14 +85,20 @@ class ScheduledBackups:
     def _run(self, record: BackupRecord, late_s: float) -> None:
         """Blocking. The process ends with this thread."""
         assert record.schedule is not None
-        if late_s >= delay_s(record):
+        if late_s >= delay_s(record, host_name(self._config)):
             words = (self._config.base, record.destination, str(record.schedule.keep))
             command = [sys.executable, "-P", "-m", "api.backup", *words]
             subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603 - ourselves
 
 
-def delay_s(record: BackupRecord) -> float:
+def host_name(config: Config) -> str:
+    """This host in the record of a run. In a cluster of several hosts, that is its name in the status. Blocking."""
+    return own_host(config) or socket.gethostname()
+
+
+def delay_s(record: BackupRecord, host: str) -> float:
     """How long this host leaves a due run to the others. Blocks while the folder's file system hangs."""
     if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
-        return WITHOUT_FOLDER_S
-    return AFTER_FAILURE_S if record.failed is not None and record.failed.host == socket.gethostname() else 0.0
+        has_lost_it = record.good is not None and record.good.host == host
+        return AFTER_FAILURE_S if has_lost_it else WITHOUT_FOLDER_S
+    return AFTER_FAILURE_S if record.failed is not None and record.failed.host == host else 0.0

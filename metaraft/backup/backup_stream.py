@@ -8,28 +8,34 @@ the `SnapshotInfo`, and the snapshot.
 
 * A member creates only one backup at a time. The snapshot contains the entries that are applied at that moment. A
   member that has not applied `at_least` refuses the request.
-* The file is in the member's own folder. It is unlinked before its first byte is sent, so it disappears when the
-  transfer ends for any reason. If the client disconnects, the member stops creating the snapshot.
+* The file is in the member's own folder, or in a temporary folder if that drive is full or read-only. It is unlinked
+  before its first byte is sent, so it disappears when the transfer ends for any reason.
+* If the client disconnects, the member stops creating the snapshot.
 * Writing and sending are each throttled to `limits.backup_bytes_per_s`.
 """
 
 import os
 import struct
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 
 import msgspec
 import trio
+from blake3 import blake3
 
+from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
-from cluster.limits import MIB, Limits
+from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import decode_backup_request
-from metaraft.snapshot.snapshot_file import SnapshotInfo, create_in_thread
+from metaraft.snapshot.snapshot_file import SnapshotInfo, create_in_thread, require_room, roomy_folder, run_beside
 from metaraft.storage.database import Store
+from metaraft.storage.inspect import Stored
+from metaraft.storage.preview import Preview
 
 BACKUP_FILE = "backup.mdb"
 """Temporary file of a backup. If a killed process leaves the file behind, the next start removes it."""
@@ -46,14 +52,18 @@ _encode = msgspec.msgpack.Encoder().encode
 class Backups:
     """The snapshots that one member creates for operators."""
 
-    def __init__(self, store: Store, folder: Path, name: str, limits: Limits, callers: PeerAuthorizer) -> None:
+    def __init__(
+        self, store: Store | Preview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
+    ) -> None:
         self._callers = callers
         self._store = store
+        self._folders = folder, Path(config.base)
         self._file = folder / BACKUP_FILE
         self._name = name
-        self._bytes_per_s = limits.backup_bytes_per_s
+        self._bytes_per_s = config.limits.backup_bytes_per_s
         self._sending = False
-        self._file.unlink(missing_ok=True)
+        if isinstance(store, Store):
+            self._file.unlink(missing_ok=True)
 
     async def send(self, request: Request, stream: TransferStream) -> None:
         """Create a snapshot and send it. Raises Refused (NotAnOperator, BadQuery), Unavailable (NotThereYet,
@@ -69,14 +79,26 @@ class Backups:
             raise Unavailable("CopyUnderWay", message, retry_after_s=1.0)
         self._sending = True
         try:
-            snapshot = await self._copy_and_send(stream)
+            with self._folder() as folder:
+                self._file = Path(folder, BACKUP_FILE)
+                snapshot = await self._copy_and_send(stream)
         # Only the snapshot's own file causes this error: the database is read through a memory map.
         except OSError as error:
             _log.warning("snapshot_failed", reason=str(error))
-            raise Unavailable("CopyFailed", f"{self._name} could not create a snapshot: {error}") from error
+            message = f"{self._name} could not create a snapshot in {self._file.parent}: {error}"
+            raise Unavailable("CopyFailed", message) from error
         finally:
             self._sending = False
         _log.info("copy_sent", to=request.peer.name, index=snapshot.index, bytes=snapshot.size)
+
+    def _folder(self) -> AbstractContextManager[str | Path]:
+        store = self._store
+        folder = roomy_folder(*self._folders, store.facts().used_bytes if isinstance(store, Store) else store.size)
+        if folder == self._folders[0]:
+            return nullcontext(folder)
+        import tempfile  # a member at rest does not need it
+
+        return tempfile.TemporaryDirectory(prefix="trilith-snapshot-", dir=folder)
 
     async def _copy_and_send(self, stream: TransferStream) -> SnapshotInfo:
         try:
@@ -103,7 +125,20 @@ class Backups:
             except TrilithError as error:
                 _log.info("client_disconnected", code=error.code, reason=error.message)
 
+        if isinstance(self._store, Preview):
+            require_room(self._file.parent, self._store.size)
+            create = partial(_create_from_preview, self._store.copier(), self._file)
+            return await run_beside(report, partial(trio.to_thread.run_sync, create))
         return await create_in_thread(self._store, self._file, bytes_per_s=self._bytes_per_s, meanwhile=report)
+
+
+def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> SnapshotInfo:
+    stored, hasher = copy(file), blake3()
+    with file.open("rb") as opened:
+        while piece := opened.read(_PIECE_BYTES):
+            hasher.update(piece)
+        size = opened.tell()
+    return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), size, hasher.hexdigest())
 
 
 async def _send(stream: TransferStream, snapshot: SnapshotInfo, descriptor: int, bytes_per_s: int) -> None:

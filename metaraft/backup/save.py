@@ -20,7 +20,7 @@ import msgspec
 import trio
 
 from cluster.config import Config, MemberConfig
-from cluster.disk import is_named, lock_file, sync_directory
+from cluster.disk import FULL, is_named, lock_file, sync_directory
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
@@ -123,6 +123,10 @@ def _open_partial(partial: Path) -> Iterator[int]:
     try:
         try:
             yield descriptor
+        except OSError as error:  # the error of a write names no file
+            if error.errno not in FULL or error.filename:
+                raise
+            raise OSError(error.errno, error.strerror, str(partial)) from error
         finally:
             if is_named(partial, descriptor):
                 partial.unlink()
@@ -258,4 +262,5 @@ def _require_room(descriptor: int, size: int) -> None:
     """Raises NoSpaceHere unless the file can grow to `size` bytes and the footer; its present blocks count as free."""
     room = shutil.disk_usage(descriptor).free + os.fstat(descriptor).st_blocks * _BLOCK_BYTES
     if room < size + FOOTER_BYTES:
-        raise NoSpaceHere("NoRoom", f"the snapshot has {size + FOOTER_BYTES} bytes, and there is space for {room}")
+        folder = Path(f"/proc/self/fd/{descriptor}").readlink().parent
+        raise NoSpaceHere("NoRoom", f"the snapshot has {size + FOOTER_BYTES} bytes, and {folder} has space for {room}")

@@ -162,7 +162,7 @@ class Member:
         self._is_stuck = False  # entries or a snapshot did not fit
         self._refusals: dict[str, bool] = {}
         self._preallocate()
-        self._backups = Backups(self.store, self._directory, node.name, config.limits, self._callers)
+        self._backups = Backups(self.store, self._directory, node.name, config, self._callers)
         self._membership_sync = MembershipSync(
             config, node, self.journal.incarnation, self.store, self._connections, callers=self._callers
         )

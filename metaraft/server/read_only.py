@@ -24,9 +24,10 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavaila
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle
 from cluster.rpc.listening import serve_node
-from cluster.rpc.server import Channel, Reply, Request, Service, TransferStream
+from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tasks import in_thread
 from cluster.volumes import volume_of
+from metaraft.backup.backup_stream import Backups
 from metaraft.journal.journal import Journal
 from metaraft.protocol.addresses import dial_address, listen_address, with_members
 from metaraft.protocol.authorization import PeerAuthorizer
@@ -115,6 +116,7 @@ class ReadOnlyMember:
                 has = f"entries {journal.first_index} to {journal.last_index}"
                 raise Corrupt(code, f"the state machine has applied {applied}, but the journal has {has}")
             self.membership = MembershipHistory(self._committed_membership, journal, applied).current
+            self._backups = Backups(self._rows, folder, node.name, config, self._callers)
             self._opened = opened.pop_all()
 
     def close(self) -> None:
@@ -136,7 +138,7 @@ class ReadOnlyMember:
                 Method.SCRUB_MIRROR: lambda _request, reply: reply.error(self.refusal),
             },
             one_way=dict.fromkeys((Method.RAFT, Method.NOTE, Method.REPORT, Method.INTRODUCE), lambda _request: None),
-            transfers={Method.BACKUP: self._refuse_backup},
+            transfers={Method.BACKUP: self._backups.send},
         )
         for member in with_members(config, self.membership).member:
             if member.slot != self._node.slot:
@@ -205,12 +207,6 @@ class ReadOnlyMember:
     def _refuse(self, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
         reply.error(self.refusal if self._leads else not_leader(self._leader))
-
-    async def _refuse_backup(self, request: Request, _stream: TransferStream) -> None:
-        self._callers.refuse_but_operators(request)
-        await trio.lowlevel.checkpoint()
-        cause = f"{self.refusal.message}. To save the data until then, copy all folders with tar or rsync"
-        raise Unavailable("CopyFailed", f"{self._node.name} could not create a snapshot: {cause}")
 
     def _members(self, _request: Request, reply: Reply) -> None:
         applied, in_force = self._committed_membership, self.membership

@@ -26,7 +26,7 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from cluster.disk import free_bytes, sync_directory, sync_file
+from cluster.disk import free_bytes, is_read_only, sync_directory, sync_file
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
 from cluster.linux import fcntl
@@ -139,6 +139,18 @@ def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
     """A read transaction on a snapshot in place; nothing is written, neither to the file nor beside it."""
     with errors(file), contextlib.closing(open_file(file)) as env, env.begin() as txn:
         yield txn
+
+
+def roomy_folder(own: Path, spare: Path, size: int = 64 * MIB) -> Path:
+    """A folder for a temporary snapshot of this size. If the drive of `own` is read-only or lacks the room, this is
+    whichever has the most room: that folder, the system's temporary folder, or `spare`."""
+
+    def room(folder: Path) -> int:
+        return free_bytes(folder) if os.access(folder, os.W_OK) and not is_read_only(folder) else -1
+
+    if room(own) >= ROOM_FACTOR * size:
+        return own
+    return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=room)  # noqa: S108 - callers use `tempfile`
 
 
 def require_room(folder: Path, size: int) -> None:

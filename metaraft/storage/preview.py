@@ -5,6 +5,7 @@ Apply is a pure function, so executing the entries in memory gives the same rows
 
 import heapq
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import lmdb
@@ -14,12 +15,13 @@ from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, Membership, is_batch
-from metaraft.rows.lmdb import errors
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, tree_bytes
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Reader
+from metaraft.rows.schema import APPLIED_KEY, Reader
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.state.machine import Machine, membership
-from metaraft.storage.inspect import read_applied
+from metaraft.storage.inspect import Applied, Stored, hash_bytes, read_applied, read_stored
 
 
 class Preview:
@@ -27,13 +29,16 @@ class Preview:
 
     def __init__(self, env: lmdb.Environment, directory: Path, limits: Limits, initial_membership: Membership) -> None:
         self.on_close: Callable[[], None] = lambda: None
+        self._env = env
+        self._map_bytes = limits.map_bytes
         self._directory = directory
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
         with errors(directory):
             self._txn = env.begin()
             self.rows = _ChangedRows(GapVerifyingReader(self._txn))
-            self.applied = read_applied(self.rows).index
+            stored = read_applied(self.rows)
+            self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)
 
     def close(self) -> None:
@@ -49,7 +54,7 @@ class Preview:
                     self.machine.apply(entry.data)
                 elif entry.data[:1] == CHANGE:
                     self.machine.change_members(entry.index, entry.data, self._initial_membership)
-                self.applied = entry.index
+                self.applied, self._term = entry.index, entry.term
             self.machine.flush()
 
     @property
@@ -57,10 +62,46 @@ class Preview:
         with errors(self._directory):
             return membership(self.rows) or self._initial_membership
 
+    @property
+    def size(self) -> int:
+        """About the size of a copy."""
+        return tree_bytes(self._txn)
+
+    def copier(self) -> Callable[[Path], Stored]:
+        """A blocking function that writes the present rows to a file, as a compact database. Nothing may change the
+        stored database meanwhile. It needs room for two copies."""
+        changes, index, term = self.rows.changes(), self.applied, self._term
+
+        def copy(file: Path) -> Stored:
+            import tempfile  # a member at rest does not need it
+
+            with errors(file), tempfile.TemporaryDirectory(dir=file.parent) as draft:
+                _copy(self._env, Path(draft, DATA_FILE))
+                with closing(open_environment(Path(draft), self._map_bytes, create=False)) as env:
+                    with env.begin(write=True) as txn:
+                        rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbReader(txn)).set_hash))
+                        for key, value in changes:
+                            if value is not None:
+                                rows.put(key, value)
+                            elif rows.get(key) is not None:
+                                rows.delete(key)
+                        rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
+                        stored = read_stored(rows, file)
+                    _copy(env, file)
+            return stored
+
+        return copy
+
     def run_query(self, query: bytes) -> Answer:
         """Run an encoded `QueryRequest`. Also raises Refused (BadQuery)."""
         with errors(self._directory):
             return dispatch.run_query(self.rows, query, self._scan_rows_max)
+
+
+def _copy(env: lmdb.Environment, file: Path) -> None:
+    file.touch(0o600)
+    with file.open("wb") as opened:
+        env.copyfd(opened.fileno(), compact=True)
 
 
 class _ChangedRows:
@@ -70,6 +111,9 @@ class _ChangedRows:
         self._stored = stored
         self._changed: set[bytes] = set()
         self._written = MemoryRows()
+
+    def changes(self) -> list[tuple[bytes, bytes | None]]:
+        return [(key, self._written.get(key)) for key in sorted(self._changed)]
 
     def get(self, key: bytes) -> bytes | None:
         return self._written.get(key) if key in self._changed else self._stored.get(key)

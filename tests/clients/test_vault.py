@@ -21,6 +21,7 @@ from api.steward.rewrapping import Rewrapping
 from cluster.errors import Unavailable
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.named_keys import GetNamedKey
+from tests.api.backup.site import running_site
 from tests.api.kms.keyed_cluster import Keyed, get, put, under
 from tests.api.whole_cluster import refused, running_cluster
 from tests.clients.brokers.servers import Server
@@ -425,3 +426,16 @@ async def test_a_service_account_logs_in_with_its_present_token(vault, token_rev
         assert "must be bound to the service account" in await findings(keyed)
         file.write_text(token_review.valid)
         assert await get(keyed.root, "k") == await findings(keyed) == ""
+
+
+async def test_objects_come_out_of_a_backup_with_a_key_in_vault(vault, tmp_path):
+    async with running_site(tmp_path) as site:
+        keyed = Keyed(site.cluster)
+        await keyed.add("pay", vault=vault.access(vault.token("use")))
+        assert await put(keyed.root, "k", under("pay")) == ""
+        body = (await site.cluster.get("/objects/k")).body
+        await site.add()
+        await site.delete("k")
+        assert (await site.command("backup", "get", tmp_path, "default/k", "-")).stdout_bytes == body
+        await site.command("backup", "get", tmp_path, "default/k", "--into", "default")
+        assert await get(keyed.root, "k") == ""

@@ -263,3 +263,43 @@ def test_reads_and_writes_go_on_while_the_first_drive_or_the_leaders_hangs(drive
                 server.check_reads()
                 server.wait_for_writes()
             server.wait_for_members()
+
+
+@pytest.mark.parametrize(("count", "is_full"), [(1, False), (4, False), (1, True)])
+def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, count, is_full):
+    server = Server(drives, folders := mounted(drives, count, "tmpfs", **({"size": 600 * MIB} if is_full else {})))
+    place = ("--dir", server.folders[0])
+    with server.running():
+        server.populate()
+        server.kill()
+    if is_full:
+        drives.fill(folders[0])
+    else:
+        block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
+    with server.running():
+        drives.run(*TRILITH, "backup", "add", tmp_path / "backup", "--full", *place)
+        checked = subprocess.run([*drives.enter, *TRILITH, "check", "--json", *place], capture_output=True, check=False)
+        assert checked.returncode in (0, 8), checked  # the kill may have left a chunk without its last replica
+        for bucket in ("plain", "sealed"):
+            drives.run(*TRILITH, "backup", "get", tmp_path / "backup", bucket, tmp_path / bucket, *place)
+    assert {name: (tmp_path / name[1:]).read_bytes() for name in server.objects} == server.objects
+
+
+def test_a_backup_begins_anew_on_another_drive_and_writes_nothing_without_one(drives):
+    own, other = mounted(drives, 2, "tmpfs")
+    server = Server(drives, [own])
+    add = (*TRILITH, "backup", "add", other / "daily", "--full", "--dir", server.folders[0])
+    with server.running():
+        server.populate()
+        drives.run(*add)
+        drives.run("umount", other)
+        with pytest.raises(subprocess.CalledProcessError):
+            drives.run(*add)
+        assert [*other.iterdir()] == []
+        block_until(server.status, lambda found: "may not be mounted" in str(found["reasons"]))
+        drives.run("mount", "-t", "tmpfs", "new", other)
+        drives.run(*add)
+        block_until(server.status, lambda found: "backup" not in str(found["reasons"]))
+        assert server.http.s3("DELETE", "/sealed/20000").status == 204
+        drives.run(*TRILITH, "backup", "get", other / "daily", "sealed", "--into", "sealed", "--dir", server.folders[0])
+        server.check_reads()

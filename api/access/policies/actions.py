@@ -135,7 +135,7 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     """,
     ("trilith", "bucket"): "CreateSnapshots ImportVersions ManageSnapshots ReadSnapshots",
     ("trilith", "cluster"): """
-        ManageDisks RunChecks
+        ManageDisks RestoreObjects RunChecks
         ManageNamedKeys ManageQuotas ManageSettings ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets
         ReadUsers Restart
         TraceRequests

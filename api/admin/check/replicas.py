@@ -34,7 +34,7 @@ from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import SpaceInfo
@@ -164,7 +164,7 @@ class ReplicaCheck:
         """Store the number of under-replicated chunks in the metadata, where the status and the steward read it, unless
         a part of the cluster was left out. `before` is the space before the scan."""
         if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
-            with suppress(Refused):  # by a cluster at level 1
+            with suppress(Refused, Unavailable):  # by a cluster at level 1, or on read-only drives
                 await self._meta.commit(CountUnderReplicated(before.revision, lacking, lost))
 
     async def run(self, *, repair: bool = False) -> dict[Place, Fault]:

@@ -99,6 +99,7 @@ def check(
         if not yes:
             for line in _objects(report, plan.objects):
                 say(line)
+            _name_backups(config, report)
             say(f"Versions and uploads with lost chunks, to be deleted for good: {len(plan.objects)}")
             confirm("nothing was deleted")
         deleted = _delete(config, plan, as_json=as_json)
@@ -111,6 +112,8 @@ def check(
         print_json(report)
     else:
         _print(report, config.home)
+    if report.objects_lost:
+        _name_backups(config, report)
     if not report.complete:
         sys.exit(CommandExit.UNAVAILABLE)
     if not report.equal or (report.damaged and not repair and not report.deleted):
@@ -124,6 +127,13 @@ def _require_valid_options(read: str | None, endpoint: str | None, *, delete_los
         raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
     if delete_lost and endpoint is not None:
         raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
+
+
+def _name_backups(config: Config, report: Report) -> None:
+    from api.cli.check.lost_advice import backups_with_lost  # slow to import, and only for Linux
+
+    for line in backups_with_lost(config, report):
+        say(shown(line))
 
 
 def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from cluster.linux import fcntl
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.snapshot.snapshot_file import open_snapshot, roomy_folder
 
 
 def compare_counters(config: Config) -> WrongCounters | None:
@@ -32,8 +33,11 @@ def compare_counters(config: Config) -> WrongCounters | None:
 @reporting_errors()
 def _print_comparison(directory: str) -> None:
     config = config_of(directory)
-    file = Path(config.home, config.run, "check.snapshot")
+    logs = Path(config.home, config.run)
     with meter() as progress, ExitStack() as opened:
+        if (folder := roomy_folder(logs, Path(config.base))) != logs:
+            folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=folder)))
+        file = folder / "check.snapshot"
         # Checks take turns at one name, so the next check replaces what a killed one has left.
         with (config.path(config.run) / "check.lock").open("a") as lock:
             progress.start("waiting for another check", None)

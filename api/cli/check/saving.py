@@ -22,7 +22,7 @@ def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool,
     )
     if not is_output_of_root(file.parent):
         return save_to(file)
-    from api.backup.opening import scratch_folder  # slow to import
+    from api.backup.opening import scratch_folder, scratch_parent  # slow to import
 
     def export() -> None:
         with draft.open("rb") as content:
@@ -32,7 +32,7 @@ def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool,
         file.parent.stat()
         if file.exists() and not replace:
             raise Refused("FileExists", f"{file} exists; --force replaces it")
-    with scratch_folder(Path(config.home)) as scratch:
+    with scratch_folder(scratch_parent(config)) as scratch:
         draft = scratch / "metadata"
         return save_to(draft, export=(file, export))
 

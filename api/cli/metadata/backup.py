@@ -1,6 +1,7 @@
 """`trilith backup add`, `list` and `verify`, for files with the metadata and for full backups."""
 
 import sys
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -28,9 +29,9 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 @click.option("--full", is_flag=True, help="Save the content too. Later runs send only new chunks.")
 @click.option("--every", type=Duration(), help="Then let the cluster repeat it at this interval, such as 1d.")
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="Then remove all but the newest N runs.")
-@click.option("--read", is_flag=True, help="Verify the chunks that DESTINATION has, and send damaged ones again.")
+@click.option("--read", is_flag=True, help="Read back all that DESTINATION has, not only a share, and mend it.")
 @full_backup.key_option
-@click.option("--force", is_flag=True, help="Replace the file if it exists.")
+@click.option("--force", is_flag=True, help="Replace the file. With --full, begin anew where the backup is gone.")
 @json_option
 def save(
     file: str,
@@ -48,11 +49,18 @@ def save(
     With --full, DESTINATION is a FOLDER, target:NAME[/PREFIX] or https://HOST/BUCKET[/PREFIX], and gets everything but
     cluster.key. Otherwise it is a file, and gets only the metadata: buckets, users and the names of all objects.
 
-    Exit code 8: the run is saved, but lacks lost objects, or old runs could not be removed.
+    Exit code 8: the run is saved, but lacks lost objects, or old runs were not removed or files not locked.
     """
     if full:
         full_backup.add(
-            config_of(directory), file, keep or 0, cluster_key_file, every_s=every, read=read, as_json=as_json
+            config_of(directory),
+            file,
+            keep or 0,
+            cluster_key_file,
+            every_s=every,
+            read=read,
+            force=force,
+            as_json=as_json,
         )
         return
     if every or keep or read or cluster_key_file or is_destination(file):
@@ -75,6 +83,18 @@ def save(
 def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
     """List the runs and backup files in DESTINATION, the oldest first. This does not verify them."""
     require_linux()
+    list_backups(folder, directory, cluster_key_file, as_json=as_json)
+
+
+def list_backups(
+    folder: str,
+    directory: str | None,
+    cluster_key_file: Path | None,
+    *,
+    as_json: bool,
+    buckets_of: Callable[[str], list[str]] | None = None,
+) -> None:
+    """Print the runs and backup files, and what `buckets_of` returns for the name of the newest run."""
     if not is_destination(folder):
         raise click.UsageError(f"{folder!r} is no folder, target:NAME or URL")
     has_runs = is_remote(folder) or root_folder(folder).is_dir()
@@ -82,13 +102,16 @@ def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_j
     found = [] if is_remote(folder) else _files_in(Path(folder))
     if as_json:
         files = [{"file": str(file), "snapshot": manifest} for file, manifest in found]
-        print_json({"backups": files} | ({"runs": runs} if has_runs else {}))
+        buckets = {"buckets": buckets_of(runs[-1].name)} if runs and buckets_of else {}
+        print_json({"backups": files} | ({"runs": runs} if has_runs else {}) | buckets)
     else:
         for file, manifest in found:
             size = human_bytes(manifest.size)
             click.echo(f"{_when(manifest)}  {size:>10}  {manifest.cluster_id}  {shown(str(file))}")
         if runs:
             full_backup.print_runs(runs)
+            if buckets_of:
+                click.echo("\n".join(["", "buckets", *map(shown, buckets_of(runs[-1].name))]))
         elif is_complete and not found:
             say(f"{shown(folder)} has no backup; `trilith backup add` makes one")
     if not is_complete:

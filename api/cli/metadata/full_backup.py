@@ -3,7 +3,6 @@
 import os
 import shlex
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -14,9 +13,10 @@ import click
 from api.backup.add import add_run
 from api.backup.destination import Destination, Loss, Run
 from api.backup.locks import Lock
-from api.backup.opening import TARGET, is_remote, open_destination, root_folder
+from api.backup.mounts import is_beside_data
+from api.backup.opening import TARGET, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.verify import Verdict, verify_content
+from api.backup.verify import Verdict, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.metadata.verified import Verified, verify_backup
 from api.cli.options import config_of, dir_option, json_option, yes_option
@@ -42,15 +42,23 @@ run_option = click.option("--run", "run_name", metavar="RUN", help="This run of 
 
 
 def add(
-    config: Config, text: str, keep: int, key_file: Path | None, *, every_s: int | None, read: bool, as_json: bool
+    config: Config,
+    text: str,
+    keep: int,
+    key_file: Path | None,
+    *,
+    every_s: int | None,
+    read: bool,
+    force: bool,
+    as_json: bool,
 ) -> None:
-    """Make a run, print it, and schedule further ones. Ends the command if the run lacks objects, or old runs could not
-    be removed."""
+    """Make a run, print it, and schedule further ones. Ends the command if the run lacks objects, or its upkeep has
+    failed."""
     quiet()
     if every_s:
         check_schedule(config, text, every_s)
     with meter() as progress:
-        added = add_run(config, text, keep, read=read, key_file=key_file, progress=progress)
+        added = add_run(config, text, keep, read=read, force=force, key_file=key_file, progress=progress)
     run = added.run
     if as_json:
         print_json(added)
@@ -58,14 +66,20 @@ def add(
         click.echo(f"saved run {run.name} to {added.destination}: {_size(run)}; sent {human_bytes(run.sent_bytes)}")
         if added.removal is not None and added.removal != Removal():
             _print_removal(added.removal)
+    if run.mended_files:
+        say(f"mended {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
+    if added.damaged_runs:
+        say(f"these earlier runs cannot be restored in full: {', '.join(added.damaged_runs)}")
     if added.is_key_new:
+        if not is_remote(text) and is_beside_data(config, root_folder(text)):
+            say("warning: the backup shares a drive with the cluster, and would be lost with that drive")
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
         say(f"Keep a copy of {config.shown(config.identity.cluster_key)} apart from this site and from the backup.")
         say(f"The backup does not contain it, and without it {need}.")
     if every_s:
         set_schedule(config, added.destination, BackupSchedule(every_s, keep))
     if added.not_removed:
-        say(f"the run is saved, but the space of old runs was not freed: {shown(added.not_removed)}")
+        say(f"the run is saved, but {shown(added.not_removed)}")
     if run.lost.objects:
         say(f"{name_loss(run.lost)}, because no disk has served them; `trilith check` shows why")
     if run.lost.objects or added.not_removed:
@@ -75,7 +89,7 @@ def add(
 def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[Run], bool]:
     """The runs of a destination, and whether those are all. Prints why others cannot be read."""
     unreadable: dict[str, Corrupt | Refused] = {}
-    with _opened(text, directory, key_file) as destination:
+    with open_backup(text, directory, key_file) as destination:
         runs = destination.runs(unreadable)
     for _, error in sorted(unreadable.items()):
         say(f"trilith: {error.code}: {shown(error.message)}")
@@ -86,7 +100,8 @@ def print_runs(runs: list[Run]) -> None:
     rows = [["run", "state of", "content", "sent", "lost objects", "cluster"]]
     for run in runs:
         sizes = human_bytes(run.content_bytes), human_bytes(run.sent_bytes)
-        rows.append([run.name, when(run), *sizes, str(run.lost.objects), run.metadata.cluster_id])
+        lost = "damaged" if run.damage else str(run.lost.objects)
+        rows.append([run.name, when(run), *sizes, lost, run.metadata.cluster_id])
     click.echo(table(rows))
 
 
@@ -94,7 +109,7 @@ def verify(
     text: str, directory: str | None, key_file: Path | None, run_name: str | None, *, read: bool, as_json: bool
 ) -> Verified:
     """Verify a run and print the result. Ends the command if anything is missing or damaged."""
-    with _opened(text, directory, key_file) as destination:
+    with open_backup(text, directory, key_file, reports=True) as destination:
         run = destination.choose(run_name)
         with Lock(destination.store, exclusive=False).held(if_writable=True):
             file, _, found = fetch_verified(destination, run)
@@ -104,11 +119,11 @@ def verify(
     else:
         click.echo(f"run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}: {_size(run)}")
     say_damage(verdict)
+    again = f"trilith backup add {shlex.quote(text)} --full --read"
     if verdict.lost.objects:
-        again = f"trilith backup add {shlex.quote(text)} --full --read"
         say(f"{name_loss(verdict.lost)}; `{again}` sends again what the cluster still has")
     elif verdict.damaged:
-        say(f"all objects can be restored; `trilith backup remove {shlex.quote(text)}` rebuilds a damaged index")
+        say(f"all objects can be restored; `{again}` mends these files")
     if verdict.lost.objects or verdict.damaged:
         sys.exit(CommandExit.INCOMPLETE)
     if not as_json:
@@ -151,7 +166,7 @@ def remove(
     require_linux()
     if names and keep:
         raise click.UsageError("give either runs or --keep")
-    with _opened(text, directory, cluster_key_file) as destination:
+    with open_backup(text, directory, cluster_key_file) as destination:
         destination.require_runs(names)
         runs = destination.runs({})
     newest = {run.metadata.cluster_id: run.name for run in runs}
@@ -159,7 +174,7 @@ def remove(
     if chosen and not yes:
         say(f"To be removed for good: {', '.join(chosen)}")
         confirm("nothing was removed")
-    with _opened(text, directory, cluster_key_file) as destination:
+    with open_backup(text, directory, cluster_key_file) as destination:
         try:
             removal = remove_runs(destination, chosen)
         finally:
@@ -214,19 +229,34 @@ def _print_removal(removal: Removal) -> None:
 
 
 @contextmanager
-def _opened(text: str, directory: str | None, key_file: Path | None) -> Iterator[Destination]:
-    """An existing destination. A cluster is used if it is named, or needed for a target or for its key."""
+def open_backup(
+    text: str,
+    directory: str | None,
+    key_file: Path | None,
+    *,
+    needs_key: bool = False,
+    reports: bool = False,
+    shows_progress: bool = True,
+) -> Iterator[Destination]:
+    """An existing destination. A cluster is used if it is named, or needed for a target or for its key. With `reports`,
+    the next run and the cluster learn of the damage that the block has found."""
     quiet()
     if not is_remote(text) and not root_folder(text).is_dir():
         raise Refused("NoSuchRun", f"{text} has no full backup", detail={"status": "404"})
     config = None
     if directory is not None or text.startswith(TARGET):
         config = config_of(directory)
-    elif is_remote(text) and key_file is None:
+    elif (needs_key or is_remote(text)) and key_file is None:
         with suppress(TrilithError):  # `open_destination` asks for the key
             config = config_of(None)
-    elif not is_remote(text) and os.geteuid() == 0:  # the locks and the index must stay usable for the schedule
+    if config is None and not is_remote(text) and os.geteuid() == 0:  # the files must stay usable for the schedule
         act_as_owner(root_folder(text))
-    scratch = Path(tempfile.gettempdir() if config is None else config.home)
-    with meter() as progress, open_destination(text, scratch, config, key_file, progress) as destination:
-        yield destination
+    with (
+        meter(quiet=not shows_progress) as progress,
+        open_destination(text, scratch_parent(config), config, key_file, progress) as destination,
+    ):
+        try:
+            yield destination
+        finally:
+            if reports and destination.damaged and not report_damage(destination, config):
+                say("warning: no cluster was told about the damage; with --dir, its status shows the damage at once")

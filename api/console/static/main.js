@@ -19,6 +19,7 @@ import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings/settings.js";
 import { SignIn, isReturning } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
+import { Saved } from "./pages/cluster/saved.js";
 import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
 import { call, may, onEnd } from "./parts/api.js";
@@ -45,6 +46,7 @@ const PAGES = {
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
   cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
+  backup: { title: "Backup", view: Saved, needs: "RestoreObjects" },
   requests: { title: "Requests", icon: "search", view: Trace, needs: "TraceRequests" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
@@ -83,7 +85,7 @@ function Frame({ session, onSignOut }) {
   });
   const shown = Object.entries(PAGES).filter(([name, { icon, needs }]) => icon && isOffered(name) && (!needs || may(session, needs)));
   const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
-  const isCurrent = (name) => name === current || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
+  const isCurrent = (name) => name === (current === "backup" ? "overview" : current) || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`
     <div class="frame">
       <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>

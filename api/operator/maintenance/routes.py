@@ -1,4 +1,4 @@
-"""Hosts, disks, checks and the schedules of backups on the operator port."""
+"""Hosts, disks, checks and backups on the operator port."""
 
 import shlex
 from collections.abc import Awaitable, Callable
@@ -13,6 +13,9 @@ from api.admin.action import Admin
 from api.admin.backup_schedules import list_schedules
 from api.admin.disks.listing import list_disks
 from api.admin.schema import (
+    BackupGet,
+    BackupListing,
+    BackupLs,
     CheckOutcome,
     CheckRequest,
     DiskDrain,
@@ -21,6 +24,7 @@ from api.admin.schema import (
     DiskRemoval,
     DiskRequest,
     DiskSetting,
+    Extracted,
     LatestCheck,
     ScheduleList,
 )
@@ -40,6 +44,7 @@ def maintenance_blueprint(
 ) -> Blueprint:
     """The routes."""
     blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowWork()
+    backup_turn = trio.Lock()
     changes_disk = partial(described, action="trilith:ManageDisks", returns=(DiskOutcome, LateFailure))
 
     @blueprint.get("/hosts")
@@ -104,6 +109,24 @@ def maintenance_blueprint(
         """The schedules of full backups. The status has the progress and the errors of their runs."""
         begin("trilith:ListBackupSchedules")
         return jsonify(await list_schedules(admin)), NO_STORE
+
+    @blueprint.post("/backups/ls")
+    @described(action="trilith:RestoreObjects", body=BackupLs, returns=(BackupListing, LateFailure))
+    async def list_backup() -> ResponseReturnValue:
+        """List the runs of a full backup, and the buckets or one folder of a run."""
+        return await use_backup(begin("trilith:ListBackup"), await read_body(BackupLs, config.limits))
+
+    @blueprint.post("/backups/get")
+    @described(action="trilith:RestoreObjects", body=BackupGet, returns=(Extracted, LateFailure))
+    async def get_from_backup() -> ResponseReturnValue:
+        """Bring a key, a prefix or a bucket back from a full backup. After a broken connection, repeat the request."""
+        return await use_backup(begin("trilith:RestoreObjects"), await read_body(BackupGet, config.limits))
+
+    async def use_backup(call: Call, body: BackupLs | BackupGet) -> ResponseReturnValue:
+        from api.operator.maintenance.backups import ask_backup  # seldom needed
+
+        await authorize_again(call)
+        return slow.respond(partial(ask_backup, admin, backup_turn, body))
 
     def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
         from api.admin.disks.requests import carry_out  # it imports the repair, which an API process does not need

@@ -4,7 +4,7 @@ from api.http.counters import Row
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import Report, Survey
 from cluster.text import human_bytes, human_seconds, plural
-from metaraft.protocol.commands.backups import BackupRecord, BackupRun
+from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
@@ -14,9 +14,6 @@ LATE_S = 300
 RESTARTS = 5
 """Interruptions in a row that are no problem (chosen: a run may move to each host of a rolling upgrade)."""
 
-STEP_S = 4 * 3600
-"""Further time without progress before a run is stuck (chosen: saving the metadata shows none, and may take hours)."""
-
 _ALL: tuple[Row[list[BackupFacts]], ...] = (
     ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),
 )
@@ -25,6 +22,8 @@ _EACH: tuple[Row[BackupFacts], ...] = (
     ("trilith_backup_full", "Whether that backup has the contents of objects.", lambda one: one.full),
     ("trilith_backup_outdated", "Whether it has only metadata that rewrites have outdated.", lambda one: one.outdated),
     ("trilith_backup_lost_chunks", "Chunks that it lacks, because no disk had them.", lambda one: one.lost_chunks),
+    ("trilith_backup_mended_files", "Damaged files that it has mended.", lambda one: one.mended_files),
+    ("trilith_backup_damaged_runs", "Earlier runs that cannot be restored in full.", lambda one: one.damaged_runs),
     ("trilith_backup_interval_seconds", "The interval of the schedule.", lambda one: one.every_s),
     ("trilith_backup_failures", "Failed runs since the last good one.", lambda one: one.failures),
     ("trilith_backup_progress_ratio", "The share of a running backup that is done.", lambda one: one.progress),
@@ -41,14 +40,21 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.measure(_EACH, facts, destination="destination")
     newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
     for record in found.records:
-        if record.running is not None:
-            _report_running(record.destination, record.running, report)
+        host = host_with_backup(survey, record.good)
+        if (run := record.running) is not None:
+            sent = human_bytes(run.progress.sent_bytes)
+            report.add("fact", f"a backup to {record.destination} runs on {run.host}: {sent} sent")
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
-            _report_good(
-                record.destination, record.good, report, is_scheduled=bool(record.schedule) and not space.paused
-            )
+            _report_good(record.destination, record.good, None if space.paused else record.schedule, host, report)
         if not space.paused:
-            _report_missing(record, newest, found.now_ms, report)
+            _report_missing(record, newest, found.now_ms, host, report)
+
+
+def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
+    """Where commands for a backup run, because its folder may be on one host alone. None stands for any host."""
+    return next(
+        (one.name for one in survey.facts.hosts if good and one.name == good.host and one.state != "down"), None
+    )
 
 
 def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
@@ -56,6 +62,7 @@ def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
     if (good := record.good) is not None:
         facts.age_s, facts.full = max(0, now_ms - good.began_ms) // 1000, good.full
         facts.outdated, facts.lost_chunks = bool(good.outdated_ms), good.progress.lost_chunks
+        facts.mended_files, facts.damaged_runs = good.progress.mended_files, good.progress.damaged_runs
     if (run := record.running) is not None:
         facts.progress = min(1.0, run.progress.done_bytes / total) if (total := run.progress.total_bytes) else 0.0
     if record.failed is not None:
@@ -65,35 +72,40 @@ def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
     return facts
 
 
-def _report_running(destination: str, run: BackupRun, report: Report) -> None:
-    text = f"a backup to {destination} runs on {run.host}: {human_bytes(run.progress.sent_bytes)} sent"
-    if report.is_stalled(run.revision, run.progress, extra_s=STEP_S):
-        report.add("degraded", f"{text}; it does not advance", "backup", "list", destination)
-    else:
-        report.add("fact", text)
-
-
-def _report_good(destination: str, run: BackupRun, report: Report, *, is_scheduled: bool) -> None:
+def _report_good(
+    destination: str, run: BackupRun, schedule: BackupSchedule | None, host: str | None, report: Report
+) -> None:
+    severity: Severity = "degraded" if schedule else "advice"
     if run.outdated_ms:
         text = f"the last backup, {destination}, has only metadata, and cannot restore the objects rewritten since"
         report.add("advice", text, "backup", "add", "NEW_FOLDER", "--full", since_ms=run.outdated_ms)
     if run.message:
-        text = f"old runs in {destination} were not removed, which the next run tries again: {run.message}"
-        report.add("advice", text, "backup", "list", destination, since_ms=run.ended_ms)
+        text = f"the upkeep of the backup in {destination} is not finished: {run.message}"
+        keep = ("--keep", str(schedule.keep)) if schedule and schedule.keep else ()
+        report.add(severity, text, "backup", "add", destination, "--full", *keep, host=host, since_ms=run.ended_ms)
+    if mended := run.progress.mended_files:
+        text = f"the last backup to {destination} has mended {plural(mended, 'damaged file')}; its drive may be failing"
+        report.add("advice", text, since_ms=run.ended_ms)
+    if damaged := run.progress.damaged_runs:
+        text = f"the last backup to {destination} has found {plural(damaged, 'earlier run')} incomplete"
+        report.add("advice", text, "backup", "list", destination, host=host, since_ms=run.ended_ms)
     if lost := run.progress.lost_chunks:
         text = f"the last backup to {destination} lacks {plural(lost, 'chunk')} that no disk could serve"
-        severity: Severity = "degraded" if is_scheduled else "advice"
-        report.add(severity, text, "backup", "add", destination, "--full", since_ms=run.ended_ms)
+        report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
 
 
-def _report_missing(record: BackupRecord, newest: int, now_ms: int, report: Report) -> None:
-    """Report a run that has failed or is overdue. Without a schedule, any later good backup settles a failure."""
+def _report_missing(record: BackupRecord, newest: int, now_ms: int, host: str | None, report: Report) -> None:
+    """Report a run that has failed or is overdue. Without a schedule, any later good backup settles a failure,
+    and a failure is a problem only where a full backup has succeeded before."""
     destination, failed, due_ms = record.destination, record.failed, record.due_ms
     words = ("backup", "add", destination, "--full")
     if failed is not None and (due_ms is not None or failed.revision > newest):
         # A restart interrupts a run, and a rolling upgrade must not wait until the next run is complete.
         is_retried = record.running is not None or now_ms < (due_ms or 0) + 1000 * LATE_S
-        is_harmless = due_ms is None or (failed.code == "Interrupted" and record.failures <= RESTARTS and is_retried)
+        if due_ms is None:
+            is_harmless = failed.code == "Interrupted" or record.good is None or not record.good.full
+        else:
+            is_harmless = failed.code == "Interrupted" and record.failures <= RESTARTS and is_retried
         severity: Severity = "advice" if is_harmless else "degraded"
         text = f"the backup to {destination} has failed {plural(record.failures, 'time')}, last on {failed.host}"
         has_command = failed.full and record.running is None
@@ -101,8 +113,9 @@ def _report_missing(record: BackupRecord, newest: int, now_ms: int, report: Repo
             severity,
             f"{text}: {failed.code}: {failed.message}",
             *(words if has_command else ()),
+            host=host,
             since_ms=failed.ended_ms,
         )
     elif due_ms is not None and record.running is None and (late_s := (now_ms - due_ms) // 1000) >= LATE_S:
         text = f"the scheduled backup to {destination} is {human_seconds(late_s)} late"
-        report.add("degraded", text, *words, since_ms=due_ms)
+        report.add("degraded", text, *words, host=host, since_ms=due_ms)

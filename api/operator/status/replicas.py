@@ -20,13 +20,16 @@ from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.http.counters import Row
+from api.http.timestamps import iso_second
 from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
+from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import Report, Survey
 from cluster.local.restored import restoring_from
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
+from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
 
@@ -49,7 +52,18 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         if (lost := survey.workers.lost) and lost.count:
             facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
-        report.add("degraded", f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}", "check")
+        text = f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
+        if backups := (await survey.calls.read_or(ListBackups(), BackupsFound())).full_backups:
+            name, run = backups[0]
+            host = host_with_backup(survey, run)
+            saved = f"The backup in {name} has the objects up to {iso_second(run.began_ms)}"
+            others = "`trilith check` shows what it lacks"
+            report.add(
+                "degraded", f"{text}. {saved}; {others}", "backup", "check", "--repair", "--from", name, host=host
+            )
+        else:
+            which = "it" if facts.lost_objects and facts.lost_objects.count == 1 else "them"
+            report.add("degraded", f"{text}. Upload {which} again, or delete {which}", "check")
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
         _report_short(short, report, repair_command(survey) if are_disks_up else (), has_codings=has_codings)
@@ -72,9 +86,8 @@ def _describe_lost(lost: LostObjectsFacts | None) -> str:
         return "a check names the affected objects"
     names = ", ".join(name if name.isprintable() else repr(name) for name in lost.names)
     more = f" and {lost.count - len(lost.names):,} more" if lost.count > len(lost.names) else ""
-    which = "it" if lost.count == 1 else "them"
     count = "at least " * lost.at_least + plural(lost.count, "object is", "objects are")
-    return f"{count} lost: {names}{more}. Upload {which} again, or delete {which}"
+    return f"{count} lost: {names}{more}"
 
 
 def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool) -> None:

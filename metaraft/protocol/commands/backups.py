@@ -4,6 +4,8 @@ The cluster has one record for each **destination**. A full run that is under wa
 referenced at any time since its start is marked as garbage. A run whose report is accepted has had its hold throughout.
 """
 
+from typing import ClassVar
+
 import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
@@ -28,12 +30,17 @@ RETRY_MS_MAX = 3_600_000
 
 class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
     """A run has handled `done_bytes` of the `total_bytes` of its state, which is 0 while unknown. It had to send
-    `sent_bytes` of them. No disk could serve `lost_chunks`."""
+    `sent_bytes` of them. No disk could serve `lost_chunks`. In the destination it has mended `mended_files`, and has
+    left `damaged_runs` that cannot be restored in full."""
 
     done_bytes: int = 0
     total_bytes: int = 0
     sent_bytes: int = 0
     lost_chunks: int = 0
+    mended_files: int = 0
+    damaged_runs: int = 0
+
+    added: ClassVar = {"mended_files": 5, "damaged_runs": 5}
 
 
 class BackupRun(msgspec.Struct, frozen=True, array_like=True):
@@ -73,6 +80,11 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
     failures: int = 0
     schedule: BackupSchedule | None = None
     scheduled_ms: int = 0
+
+    @property
+    def needs_upkeep(self) -> bool:
+        """Whether the schedule is to repeat what has failed after its last run (`NoteOldRuns`)."""
+        return bool(self.schedule and self.good and self.good.message and not self.running and not self.failed)
 
     @property
     def due_ms(self) -> int | None:
@@ -127,7 +139,7 @@ class SetBackupSchedule(Command[Done], frozen=True, tag="set_backup_schedule"):
 
 
 class NoteOldRuns(Command[Done], frozen=True, tag="note_old_runs"):
-    """Store, as the `message` of the last good run, why older runs could not be removed after it."""
+    """Store, as the `message` of the last good run, why old runs were not removed or files not locked after it."""
 
     destination: str
     message: str

@@ -6,7 +6,7 @@ Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit 
 
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple
 
 from awscrt.checksums import crc32c
@@ -20,6 +20,7 @@ NO_PAGE = (1 << 64) - 1
 _HEADER = struct.Struct("=QQ2xHHH")  # number, transaction, flags, start and end of the unused space
 _NODE = struct.Struct("=IHH")  # size of the value or number of the child, flags, size of the key
 _META = struct.Struct("=I20x" + "6xHQQQ8xQ" * 2 + "QQ")
+_PAGE_SIZE = struct.Struct("=48xI")
 _FAR_VALUE = struct.Struct("=Q16x")
 _MAGIC = 0xBEEFC0DE
 _POLYNOMIAL = 0x82F63B78  # of CRC32C, reflected
@@ -70,14 +71,12 @@ class Row(NamedTuple):
     state: Literal["good", "corrected", "wiped", "bad"]
 
 
-class PageFile:
-    """An open file. What cannot be read counts as zeros."""
+class Pages:
+    """A database whose bytes `read` returns by offset and size. Without `page_bytes`, its first header is believed."""
 
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-        size = os.fstat(descriptor).st_size
-        self._page_bytes = max((4 * KIB << shift for shift in range(5)), key=self._numbered_pages)
-        self.count = -(-size // self._page_bytes)
+    def __init__(self, read: Callable[[int, int], bytes], page_bytes: int = 0) -> None:
+        self._read = read
+        self._page_bytes: int = page_bytes or _PAGE_SIZE.unpack(read(0, _PAGE_SIZE.size))[0]
 
     def metas(self) -> Iterator[Meta]:
         """The headers that name a tree."""
@@ -123,13 +122,22 @@ class PageFile:
         is_wiped = page.is_tiled and node.is_far and (_SECTOR in stored or not any(stored[-4:]))
         return Row(key, b"", "wiped" if is_wiped else "bad")
 
-    def _numbered_pages(self, page_bytes: int) -> int:
-        return sum(_HEADER.unpack(self._read(one * page_bytes, _HEADER.size))[0] == one for one in range(1, 256))
-
     def _body(self, number: int, size: int) -> bytes:
         return self._read(number * self._page_bytes + _HEADER.size, size)
 
-    def _read(self, offset: int, size: int) -> bytes:
+
+class PageFile(Pages):
+    """An open file. What cannot be read counts as zeros."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        super().__init__(self._read_file, max((4 * KIB << shift for shift in range(5)), key=self._numbered_pages))
+        self.count = -(-os.fstat(descriptor).st_size // self._page_bytes)
+
+    def _numbered_pages(self, page_bytes: int) -> int:
+        return sum(_HEADER.unpack(self._read_file(one * page_bytes, _HEADER.size))[0] == one for one in range(1, 256))
+
+    def _read_file(self, offset: int, size: int) -> bytes:
         try:
             return os.pread(self._descriptor, size, offset).ljust(size, b"\0")
         except (OSError, OverflowError):

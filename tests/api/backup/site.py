@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
+from msgspec.structs import replace
 
+from api.admin.action import connected
 from api.backup.add import add_run
 from api.backup.opening import open_destination
 from api.cli.main import main
@@ -16,6 +18,8 @@ from cluster.identity import write_cluster_keys
 from cluster.local.restored import Restored, Snapshot, write_restored
 from cluster.sealing import ClusterKeys
 from metaraft.backup.restore import prepare_from
+from metaraft.backup.runs import find_record
+from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import Dereference
 from tests.api import whole_cluster
 from tests.api.cli.served import NO_KEYS
@@ -68,6 +72,13 @@ class Site:
         for file in replicas_below(self.base):
             if body_of(key) in file.read_bytes():
                 file.unlink()
+
+    async def commit(self, command):
+        async with connected(replace(self.config, chunkd=())) as (meta, _):
+            return await MetaCalls(meta, self.config.timings).commit(command)
+
+    async def record(self):
+        return await find_record(MetaCalls(self.cluster.apps.meta, self.config.timings), str(self.folder))
 
     async def add(self, keep=0, **options):
         return await blocking(add_run, self.config, str(self.folder), keep, **options)

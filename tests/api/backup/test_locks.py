@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -52,3 +54,14 @@ def test_a_folder_that_vanishes_during_a_run_is_not_created_again(tmp_path):
     shutil.rmtree(tmp_path / "drive")
     with pytest.raises(FileNotFoundError):
         store.write("runs/b", [b"b"])
+
+
+def test_a_command_waits_without_its_lock_until_the_other_has_ended(tmp_path, monkeypatch):
+    def end_other(_seconds):
+        assert [file.name for file in store.files("locks")] == [name]
+        store.delete(name)
+
+    (store := FolderStore(tmp_path)).write(name := "locks/exclusive-0-1-1-0", [b"held"])
+    monkeypatch.setattr(locks, "WAIT_S", 60)
+    monkeypatch.setattr(locks, "time", SimpleNamespace(**vars(time) | {"sleep": end_other}))
+    assert can_lock(tmp_path, True)

@@ -70,7 +70,8 @@ async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack
         assert not any(record.good for record in (await ask(site, ListBackups())).records)
 
 
-async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_path):
+async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.cli.check.command.compare_counters", lambda _config: None)  # it starts a process
     async with running_site(tmp_path) as site:
         await site.put("saved")
         await site.add()
@@ -80,6 +81,8 @@ async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_
         done = await site.command("backup", "add", tmp_path, "--full", "--keep=1", "--json", code=8)
         assert [one["key"] for one in json.loads(done.stdout)["run"]["lost"]["named"]] == ["lost"]
         assert len(site.files("runs")) == 2
+        said = (await site.command("check", code=5)).stderr
+        assert f"has 1 of 2 lost chunks; `trilith backup check --repair --from {tmp_path} --dir" in said
         done = await site.command("backup", "check", "--repair", "--from", tmp_path, code=8)
         assert "took 1 chunk" in done.stderr
         await site.assert_readable("saved")
@@ -213,6 +216,6 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
                 return [client.call("GET", f"/default/{key}").body() for key in keys]
 
         files = await blocking(stored)
-        assert len(files) == 6
+        assert len(files) == 7
         for secret in (body_of("a")[:20], b"test-cluster", CLUSTER_KEY, newer):
             assert not any(secret in file for file in files)

@@ -27,7 +27,7 @@ MEANINGS = """
 --coded               | erasure coding                                  | bucket class
 --copies              | the number of replicas                          | bucket class init server up
 --credentials-file    | the root key of the old cluster                 | backup recover
---customer-key        | the client's own key of an object               | cat cp get put stat
+--customer-key        | the client's own key of an object               | backup cat cp get put stat
 --days                | how long it lasts                               | lock thaw
 --delete              | delete what the source lacks                    | sync website
 --description         | what a key is for                               | key user
@@ -55,7 +55,7 @@ MEANINGS = """
 --no-encrypt          | ask for no encryption                           | bucket cp
 --no-wait             | end without waiting                             | bucket kms mv watch
 --operator-endpoint   | the URL of the operator port                    | import login
---overwrite           | replace objects at the destination              | mv replication
+--overwrite           | replace objects at the destination              | backup mv replication
 --password-file       | the secret for signing in at a target           | notification target
 --plan                | print what would happen, and change nothing | apply bucket disk host import mv recover resume
 --port                | the number of the object port                   | backup edge init recover up
@@ -64,7 +64,7 @@ MEANINGS = """
 --quota               | the most bytes                                  | bucket user
 --quota-objects       | the most objects                                | bucket user
 --read                | verify the stored bytes                         | backup check replication
---recursive           | everything below                                | bucket cp get lock ls mv put rm thaw
+--recursive           | everything below                                | backup bucket cp get lock ls mv put rm thaw
 --repair              | make missing replicas                           | backup check replication
 --rights              | what it may do in a --bucket                    | group key user
 --root-key-file       | the root key of a new cluster                   | autojoin init up
@@ -81,8 +81,8 @@ MEANINGS = """
 --to                  | the state that objects are brought to           | bucket lifecycle
 --transport           | how the processes of a host talk                | backup init up
 --user                | the user whose requests are meant               | policy trace
---version-id          | a version of an object                          | cat cp get lock rm share stat tag thaw
---versions            | also former versions and delete markers         | inventory ls
+--version-id          | a version of an object                          | backup cat cp get lock rm share stat tag thaw
+--versions            | also former versions and delete markers         | backup inventory ls
 --yes                 | do not ask for confirmation                     | *
 --zone                | a failure zone                                  | disk join
 -r                    | --recursive                                     | *

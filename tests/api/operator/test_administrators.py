@@ -31,7 +31,7 @@ async def test_only_an_allow_that_names_them_grants_the_actions_and_every_deny_t
         (["ClusterReadOnly"], READING),
         (
             ["ClusterAdministrator", statement("Deny", "trilith:Manage*")],
-            READING | {"trilith:Restart", "trilith:RunChecks", "trilith:TraceRequests"},
+            READING | {"trilith:Restart", "trilith:RestoreObjects", "trilith:RunChecks", "trilith:TraceRequests"},
         ),
         (["ClusterAdministrator", "AWSDenyAll"], set()),
         (["ClusterAdministrator", statement("Deny", "s3:*", element="NotAction")], set()),

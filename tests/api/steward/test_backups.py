@@ -1,7 +1,6 @@
 """Scheduled backups: the real commands, two stewards, and the processes that they start."""
 
 import json
-import socket
 
 import pytest
 import trio
@@ -19,11 +18,13 @@ from tests.polling import until
 
 
 def test_a_host_leaves_a_run_to_others_if_it_lacks_the_folder_or_has_failed(tmp_path):
-    assert backups.delay_s(BackupRecord(str(tmp_path))) == backups.WITHOUT_FOLDER_S
+    assert backups.delay_s(BackupRecord(str(tmp_path)), "here") == backups.WITHOUT_FOLDER_S
+    had_it = BackupRecord(str(tmp_path), good=BackupRun(1, "here", True, 0, 0))
+    assert backups.delay_s(had_it, "here") == backups.AFTER_FAILURE_S
     (tmp_path / backups.ROOT).mkdir()
     for destination in (str(tmp_path), "target:far"):
-        for host, delay_s in (("another host", 0), (socket.gethostname(), backups.AFTER_FAILURE_S)):
-            assert backups.delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0))) == delay_s
+        for host, delay_s in (("another host", 0), ("here", backups.AFTER_FAILURE_S)):
+            assert backups.delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0)), "here") == delay_s
 
 
 @pytest.mark.exhaustive

@@ -14,6 +14,8 @@ import trio
 
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
+from tests.api.backup.site import running_site
+from tests.api.served_cluster import served
 from tests.clients.environments import environment
 from tests.polling import block_until
 from tests.probe.conftest import Http
@@ -48,3 +50,15 @@ def test_a_browser_walks_through_all_pages_of_the_console() -> None:
             check=False,
         )
     assert done.returncode == 0
+
+
+@pytest.mark.clients
+async def test_a_browser_brings_an_object_back_from_a_backup(tmp_path) -> None:
+    python, key = environment("console", HERE / "requirements.txt"), "papers/%3Cb%3Etax.txt"
+    async with running_site(tmp_path) as site, served(site.cluster), served(site.cluster, operator=True) as access:
+        await site.put(key)
+        await site.add()
+        await site.delete(key)
+        keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
+        await trio.run_process([python, HERE / "saved.py", access.endpoint, tmp_path], env=os.environ | keys)
+        await site.assert_readable(key)

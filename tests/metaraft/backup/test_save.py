@@ -320,7 +320,7 @@ def test_what_an_earlier_attempt_has_written_counts_as_free_space(
     descriptor = os.open(tmp_path / "file", os.O_RDWR)
     try:
         save_module._require_room(descriptor, written - FOOTER_BYTES)
-        with pytest.raises(Refused, match="there is space for") as refused:
+        with pytest.raises(Refused, match="has space for") as refused:
             save_module._require_room(descriptor, written)
         assert refused.value.code == "NoRoom"
     finally:

@@ -332,6 +332,7 @@ FIELDS_OF_5 = {
     "ChangeDisk": ["capacity", "drive"],
     "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
     "PutObject": ["original"],
+    "BackupProgress": ["mended_files", "damaged_runs"],
     "DeleteObject": ["original"],
     "CompleteUpload": ["original"],
     "Delivery": ["revision"],

@@ -9,7 +9,7 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
 from metaraft.protocol.bucket_snapshots import Snapshot
-from metaraft.protocol.commands.backups import BackupRecord
+from metaraft.protocol.commands.backups import BackupProgress, BackupRecord, BackupRun
 from metaraft.protocol.commands.edges import Edge
 from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
@@ -110,9 +110,9 @@ def without_pools(value: Any) -> Any:
             return ["copies", n]
         case Coded(k, m):
             return ["coded", k, m]
-        case Goal():
+        case Goal() | BackupProgress():
             return released_fields(value)
-        case Queued() | StorageClass() | DefinedClass() | GarbageChunk() | SliceScan():
+        case Queued() | StorageClass() | DefinedClass() | GarbageChunk() | SliceScan() | BackupRecord() | BackupRun():
             return [*map(without_pools, astuple(value))]
         case Tally():
             names = {spare: [[*map(without_pools, one)] for one in some] for spare, some in value.names.items()}
@@ -125,7 +125,7 @@ def without_pools(value: Any) -> Any:
 def encoded_by_bb3c8c7(value: Any) -> bytes:
     """The encoders that this release had for each struct."""
     match value:
-        case Queued() | DefinedClass() | GarbageMarked() | SliceScan():
+        case Queued() | DefinedClass() | GarbageMarked() | SliceScan() | BackupRecord():
             return encode(without_pools(value))
         case Bucket():
             return encode(released_fields(value)[: None if value.region else -1])

@@ -404,10 +404,19 @@ async def a_scheduled_backup_fails(_patch):
         await record_backup(w, BackupProgress(), ended=True)
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400)))
         await w.shows("ok", 0, "backup: full, ", " old, in /mnt/b; every 24 hours")
-        await w.commit(NoteOldRuns("/mnt/b", "busy"))
         await record_backup(w, BackupProgress(), ended=True, code="Interrupted")
-        await w.shows("ok", 0, "old runs in /mnt/b were not removed", "Interrupted")
+        await w.shows("ok", 0, "Interrupted")
         await record_backup(w, BackupProgress(), ended=True, code="NoRoom")
+        yield w
+
+
+@breaks("backups", "is not finished: busy", "backup add /mnt/b --full --keep 3", is_dated=True)
+async def old_runs_stay(_patch):
+    async with watched() as w:
+        await record_backup(w, BackupProgress(mended_files=2, damaged_runs=1), ended=True)
+        await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400, 3)))
+        await w.shows("ok", 0, "has mended 2 damaged files", "1 earlier run incomplete")
+        await w.commit(NoteOldRuns("/mnt/b", "busy"))
         yield w
 
 

@@ -1,8 +1,10 @@
 // The last good backup of each destination, and the command that makes a full one if there is none.
 
 import { html } from "../../vendor/preact.js";
+import { may } from "../../parts/api.js";
 import { Badge, CopyButton } from "../../parts/fields.js";
 import { duration } from "../../parts/format.js";
+import { to } from "../../parts/route.js";
 
 const COMMAND = "trilith backup add FOLDER --full --every 1d";
 
@@ -11,12 +13,13 @@ function contentOf({ full, outdated, lost_chunks: lost }) {
   return ["warn", outdated ? "outdated metadata" : "only metadata"];
 }
 
-function Destination({ backup, paused }) {
+function Destination({ backup, paused, session }) {
   const { destination, age_s: age, every_s: every, progress, error } = backup;
   const [kind, content] = contentOf(backup);
+  const opens = backup.full && !destination.includes("://") && may(session, "RestoreObjects");
   return html`
     <tr>
-      <th scope="row" class="break">${destination}</th>
+      <th scope="row" class="break">${opens ? html`<a href=${to(["backup"], { destination })} title="Browse it, and bring objects back">${destination}</a>` : destination}</th>
       <td data-name="Last good backup"><span>${age === null ? "none yet" : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
       <td data-name="Schedule">${every ? `every ${duration(every)}${paused ? ", paused" : ""}` : "none"}</td>
       <td data-name="Latest run" class="break">${progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`}</td>
@@ -24,13 +27,13 @@ function Destination({ backup, paused }) {
   `;
 }
 
-export const Backups = ({ status: { backups, paused } }) => backups && html`
+export const Backups = ({ status: { backups, paused }, session }) => backups && html`
   <h2 class="heading">Backups</h2>
   <div class="card">
     ${backups.length > 0 && html`
       <table class="stacked">
         <thead><tr><th scope="col">Destination</th><th scope="col">Last good backup</th><th scope="col">Schedule</th><th scope="col">Latest run</th></tr></thead>
-        <tbody>${backups.map((backup) => html`<${Destination} key=${backup.destination} backup=${backup} paused=${paused} />`)}</tbody>
+        <tbody>${backups.map((backup) => html`<${Destination} key=${backup.destination} backup=${backup} paused=${paused} session=${session} />`)}</tbody>
       </table>
     `}
     ${!backups.some((one) => one.full || one.every_s || one.progress !== null) && html`

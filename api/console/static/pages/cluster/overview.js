@@ -39,14 +39,14 @@ function Figures({ status }) {
   `;
 }
 
-export function Overview({ status }) {
+export function Overview({ status, session }) {
   useEffect(status.reload, []); // the status may be older than an upload on the page before
   return html`
     <main>
       <header class="title"><h1>Overview</h1><a href=${to(["cluster"])}>The cluster in detail</a></header>
       <${Waiting} loaded=${status}>${(found) => html`
         <${Attention} loaded=${status} />
-        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} />`}
+        ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} session=${session} />`}
         <h2 class="heading">Connect a client</h2>
         <div class="card"><${Connect} /></div>
         <${Charts} />

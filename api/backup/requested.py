@@ -1,0 +1,72 @@
+"""`python -m api.backup.requested FOLDER ls|get`: answers one request of `api.operator.maintenance.backups`.
+
+The request comes on standard input. Standard output has the result, or an error and the exit code 1.
+"""
+
+import sys
+from functools import partial
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from api.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, SavedObject, SavedRunFacts
+from api.backup.destination import Destination
+from api.backup.locks import Lock
+from api.backup.objects import open_run
+from api.backup.opening import is_remote, open_destination, root_folder, scratch_parent
+from api.backup.to_bucket import get_into
+from api.backup.verify import report_damage
+from api.client.names import Name
+from api.http.timestamps import iso_second
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused, TrilithError
+from cluster.limits import LIST_LIMIT_MAX
+from cluster.log import quiet
+
+
+def answer(config: Config, request: BackupLs | BackupGet) -> BackupListing | Extracted:
+    if not is_remote(request.destination) and not root_folder(request.destination).is_dir():
+        raise Refused("BadDestination", f"this host has no backup in {request.destination}")
+    name = Name(request.bucket, request.prefix)
+    with open_destination(request.destination, scratch_parent(config), config) as destination:
+        try:
+            if isinstance(request, BackupLs):
+                return _list(destination, request)
+            with (
+                Lock(destination.store, exclusive=False).held(if_writable=True),
+                open_run(destination, request.run) as saved,
+            ):
+                return get_into(config, saved, name, request.into or name.bucket, overwrite=request.overwrite)
+        finally:
+            if destination.damaged:
+                report_damage(destination, config)
+
+
+def _list(destination: Destination, request: BackupLs) -> BackupListing:
+    runs = [
+        SavedRunFacts(one.name, iso_second(one.metadata.state_time_ms), one.is_whole) for one in destination.runs({})
+    ]
+    with open_run(destination, request.run or (runs[-1].name if runs else None)) as saved:
+        if request.bucket:
+            entries = saved.objects(Name(request.bucket, request.prefix), "/", request.after)
+        else:
+            entries = (SavedObject(name) for name in saved.buckets() if name > request.after)
+        page = [*islice(entries, LIST_LIMIT_MAX)]
+        return BackupListing(saved.run.name, runs, page, more=next(entries, None) is not None)
+
+
+def main(folder: str, verb: str) -> None:
+    quiet()
+    decode = partial(msgspec.json.decode, sys.stdin.buffer.read())
+    request = decode(type=BackupLs) if verb == "ls" else decode(type=BackupGet)
+    try:
+        sys.stdout.buffer.write(msgspec.json.encode(answer(load(Path(folder, FILE_NAME)), request)))
+    except (TrilithError, OSError) as error:
+        failure = (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))
+        sys.stdout.buffer.write(msgspec.json.encode(failure))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

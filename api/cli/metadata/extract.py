@@ -1,0 +1,170 @@
+"""`trilith backup ls` and `get`: single objects, folders and buckets of a full backup."""
+
+import sys
+from pathlib import Path
+
+import click
+
+from api.admin.schema import Extracted, SavedObject
+from api.backup.locks import Lock
+from api.backup.objects import SavedRun, id_of, open_run
+from api.backup.to_bucket import get_into
+from api.backup.to_folder import get_files
+from api.cli.metadata.backup import list_backups
+from api.cli.metadata.full_backup import key_option, open_backup, run_option
+from api.cli.options import BUCKET, TEXT, config_of, dir_option, json_option, version_option
+from api.cli.output import print_json, say
+from api.client.encryption import read_customer_key
+from api.client.names import Name, parse, with_key
+from api.client.progress import shown
+from api.http.timestamps import iso_time
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+from cluster.linux import require_linux
+from cluster.text import human_bytes, plural
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EARLIER = "--run chooses an earlier run, and `trilith backup ls --versions` shows the ids for --version-id"
+
+
+@click.command(short_help="List the buckets and objects in a full backup.")
+@click.argument("text", default=".", metavar="BACKUP")
+@click.argument("name", required=False, type=TEXT, metavar="[BUCKET[/PREFIX]]")
+@run_option
+@click.option("-r", "--recursive", is_flag=True, help="All keys below the prefix, not folder by folder.")
+@click.option("--versions", is_flag=True, help="All versions and delete markers below the prefix.")
+@dir_option()
+@key_option
+@json_option
+def ls(
+    text: str,
+    name: str | None,
+    run_name: str | None,
+    recursive: bool,
+    versions: bool,
+    directory: str | None,
+    cluster_key_file: Path | None,
+    as_json: bool,
+) -> None:
+    """List the objects that the newest run of a BACKUP has. Without a BUCKET, list the runs and the buckets.
+
+    This needs no cluster.
+    """
+    require_linux()
+
+    def buckets(newest: str) -> list[str]:
+        with (
+            open_backup(text, directory, cluster_key_file) as destination,
+            open_run(destination, run_name or newest) as saved,
+        ):
+            return saved.buckets()
+
+    if name is None:
+        list_backups(text, directory, cluster_key_file, as_json=as_json, buckets_of=buckets)
+        return
+    with (
+        open_backup(text, directory, cluster_key_file, shows_progress=False) as destination,
+        open_run(destination, run_name) as saved,
+    ):
+        entries = saved.objects(parse(name), "" if recursive else "/")
+        if versions:
+            entries = (
+                SavedObject(one.key, one.size, iso_time(one.created_ms), id_of(one), one.delete_marker)
+                for one in saved.versions(parse(name))
+            )
+        if as_json:
+            print_json({"run": saved.run.name, "entries": [*entries]})
+            return
+        for one in entries:
+            size = "deleted" if one.delete_marker else "folder" if one.size is None else human_bytes(one.size)
+            click.echo(f"{one.created:<24}  {size:>10}  {f'{one.version_id:<32}  ' * versions}{shown(one.key)}")
+
+
+@click.command(short_help="Get objects out of a full backup: as files, or back into a bucket.")
+@click.argument("text", metavar="BACKUP")
+@click.argument("source", type=TEXT, metavar="BUCKET[/PREFIX]")
+@click.argument("folder", required=False, metavar="[FOLDER]")
+@click.option("--into", type=BUCKET, help="Write into this bucket of the running cluster, which is made if needed.")
+@run_option
+@version_option("Only this version of the key.")
+@click.option("--overwrite", is_flag=True, help="Also replace files and objects that are newer.")
+@click.option("--customer-key", type=_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER.")
+@dir_option()
+@key_option
+@json_option
+def get(
+    text: str,
+    source: str,
+    folder: str | None,
+    into: str | None,
+    run_name: str | None,
+    version: str | None,
+    overwrite: bool,
+    customer_key: Path | None,
+    directory: str | None,
+    cluster_key_file: Path | None,
+    as_json: bool,
+) -> None:
+    """Get one key, or else all keys with that prefix, from the newest run of a BACKUP.
+
+    A FOLDER gets the current objects as files, and needs no cluster; `-` prints one object. With --into, the objects
+    return with their versions, ids and dates. Newer files and objects stay, and are named.
+
+    Exit codes: 3 the run lacks it; 8 some objects failed.
+    """
+    require_linux()
+    if bool(folder) == bool(into) or "/" in (into or ""):
+        raise click.UsageError("give either a FOLDER, or --into and the name of a bucket")
+    name = with_key(source, version) if version is not None or folder == "-" else parse(source)
+    key = None if customer_key is None else read_customer_key(customer_key)
+    config = config_of(directory) if into else None
+    with (
+        open_backup(
+            text, config.base if config else directory, cluster_key_file, needs_key=True, reports=True
+        ) as destination,
+        Lock(destination.store, exclusive=False).held(if_writable=True),
+        open_run(destination, run_name) as saved,
+    ):
+        if folder == "-":
+            _print_content(saved, name, key)
+            return
+        if config and into:
+            done = get_into(config, saved, name, into, overwrite=overwrite)
+        else:
+            done = get_files(saved, name, Path(folder or ""), overwrite=overwrite, customer_key=key)
+    if done.deleted and not (done.restored or done.present or done.newer or done.failed or done.versions):
+        raise _not_there(name, done.run)
+    (print_json if as_json else _print)(done)
+    if done.failed:
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def _not_there(name: Name, run: str) -> Refused:
+    return Refused("NotInBackup", f"{name} is no current object in the run {run}; {_EARLIER}", detail={"status": "404"})
+
+
+def _print_content(saved: SavedRun, name: Name, customer_key: bytes | None) -> None:
+    listed = next(saved.chosen(name))[0]
+    if listed.key != name.key or listed.delete_marker:
+        raise _not_there(name, saved.run.name)
+    sys.stdout.buffer.writelines(saved.content(saved.version(name.bucket, listed), customer_key))
+    sys.stdout.buffer.flush()
+
+
+def _print(done: Extracted) -> None:
+    for key in done.newer_keys:
+        say(f"newer, and kept: {shown(key)}")
+    for one in done.failures:
+        say(shown(f"failed: {one.key}: {one.code}: {one.message}"))
+    others = (
+        (done.present, "there already"),
+        (done.deleted, "deleted before the run"),
+        (done.newer, "newer, which --overwrite replaces"),
+        (done.failed, "failed"),
+    )
+    rest = "".join(f"; {count:,} {what}" for count, what in others if count)
+    rest += f"; {plural(done.left_out, 'former version')} left out" * bool(done.left_out)
+    written = f"{plural(done.versions, 'version')}, {human_bytes(done.size)}"
+    click.echo(f"restored {plural(done.restored, 'object')} ({written}) from the run {done.run}{rest}")
+    for note in done.notes:
+        say(shown(note))
