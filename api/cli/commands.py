@@ -222,5 +222,5 @@ PREDECESSORS: dict[str, Entry] = {
 }
 """Commands of earlier releases that have a successor. They work as before, and the help does not list them."""
 
-INTERNAL: dict[str, Entry] = {"chart-job": Lazy(".hosts.chart_job:chart_job")}
+INTERNAL: dict[str, Entry] = {"chart-job": Lazy(".hosts.chart_job:chart_job"), "mc": Lazy(".minio_server.mc:mc")}
 """Commands that only Trilith's own deployment files run. The help does not list them."""

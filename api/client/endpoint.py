@@ -208,6 +208,8 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
 
 def find_remote(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
     """As `find`, but None if the command is to use the folder of a cluster on this host."""
+    if (context := click.get_current_context(silent=True)) and isinstance(context.obj, Access):
+        return context.obj  # the alias of `mc`
     options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.by_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} name a cluster each; give one of them")

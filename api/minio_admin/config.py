@@ -82,7 +82,7 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
         config = await run(reloaded, admin.parts.config)
         with locked_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
             if synced := await read_sync_state(config, meta):
-                await run(apply_shared, config, synced.files, recipient := await run(own_recipient, config))
+                await run(apply_shared, config, synced.files, await run(own_recipient, config))
                 config = await run(reloaded, config)
             before = await run(read_stored, config)
             yield (after := dict(before))
@@ -100,6 +100,7 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
             if values:
                 keep_ports()  # this process may notice the new settings before it gets the signal
             if synced:
+                recipient = await run(own_recipient, config)
                 files = await share(config, meta, recipient, items, synced.files.versions)
                 if problem := (await run(apply_shared, config, files, recipient)).problem:
                     raise Unavailable("NotStored", problem)

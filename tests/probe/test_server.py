@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from api.minio_admin.encryption import encrypt
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, renew
@@ -27,14 +29,14 @@ TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 
 
 @contextmanager
-def server(*words, password="first-secret", **variables):
+def server(*words, user="shop", password="first-secret", **variables):
     """A client for a server that is still starting."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    given = {"ROOT_USER": "shop", "ROOT_PASSWORD": password} | variables
+    given = {"ROOT_USER": user, "ROOT_PASSWORD": password} | variables
     environment = os.environ | {f"MINIO_{name}": value for name, value in given.items()}
     with subprocess.Popen([*TRILITH, "server", *words, "--address", address], env=environment) as process:
         try:
-            yield Http(Access(f"http://{address}", "shop", password))
+            yield Http(Access(f"http://{address}", user, password))
         finally:
             process.terminate()
     assert process.returncode == 0
@@ -49,7 +51,7 @@ def command(folder, *words):
     return subprocess.check_output([*TRILITH, *words, "--dir", folder], text=True)
 
 
-def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_password(folder):
+def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(folder, capfd):
     def on_disk():
         return sum(file.stat().st_blocks * 512 for file in folder.rglob("*"))
 
@@ -66,11 +68,31 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_password(fo
         assert http.s3("PUT", "/closed/k", content).status == 200
         assert on_disk() - before <= 1.02 * len(content)
         assert [http.s3("DELETE", target).status for target in ("/photos", "/open?policy=")] == [204, 204]
-    with server(folder, password="second-secret", DEFAULT_BUCKETS=buckets) as http:
+        app = json.loads(command(folder, "user", "add", "app", "--bucket", "closed", "--rights", "read", "--json"))
+    assert "\nAPI: http://127.0.0.1:" in capfd.readouterr().err
+    kms = {"KMS_SECRET_KEY": f"shop-key:{'A' * 43}=", "KMS_AUTO_ENCRYPTION": "on"}
+    with server(folder, user="renamed", password="zwei Wörter", DEFAULT_BUCKETS=buckets, **kms) as http:
         block_until((folder / ENDPOINTS_FILE).exists)
+        user = Http(Access(read_endpoints(folder).object, app["access_key"], app["secret_key"]))
+        assert user.s3("HEAD", "/closed/k").status == 200
+        assert b"AES256" in http.s3("GET", "/closed?encryption=").body
+        assert "shop-key" in command(folder, "kms", "list")
         assert http.s3("GET", "/closed/k").body == content
         assert (http.s3("HEAD", "/photos").status, http("GET", "/open", key=False).status) == (404, 403)
         assert Http(Access(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
+
+
+def test_the_next_request_after_a_setting_is_served_with_it(folder):
+    with server(folder / "data", DEFAULT_BUCKETS="files") as http:
+        block_until((folder / "data" / ENDPOINTS_FILE).exists)
+        access = Access(read_endpoints(folder / "data").object, "shop", "first-secret")
+        with S3Client(access, region="") as admin:
+            admin.send("PUT", "/minio/admin/v3/set-config-kv", encrypt("first-secret", b"site region=lab"), {}).body()
+        assert b">lab<" in http.s3("GET", "/files?location=").body
+        variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(folder)}
+        variables["MC_HOST_own"] = access.endpoint.replace("//", "//shop:first-secret@")
+        subprocess.run([Path(__file__).parents[2] / "cluster/image/mc", "mb", "own/made"], env=variables, check=True)
+        assert http.s3("HEAD", "/made").status == 200
 
 
 @pytest.mark.guarantee

@@ -192,7 +192,7 @@ def _steps(variables: Variables, apply_file: str | None) -> list[Step]:
     return [*steps, partial(apply_at_start, apply_file)] if apply_file else steps
 
 
-def _coding(parity: int, folders: int, copies: int | None) -> dict[str, str]:
+def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
     """The coding of a new cluster whose objects must survive more lost drives than three copies do. MinIO's sets have
     at most 16 drives, and at most half of them have parity."""
     width = min(folders, 16)

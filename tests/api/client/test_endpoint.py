@@ -167,7 +167,7 @@ def test_an_invalid_endpoint_is_refused(monkeypatch: pytest.MonkeyPatch, endpoin
     assert raised.value.code == "BadEndpoint"
 
 
-@pytest.mark.parametrize("secret", ["secret\n", "sec ret", "sécret"])
+@pytest.mark.parametrize("secret", ["secret\n", "secret ", "sec\tret"])
 def test_keys_that_are_invalid_in_a_header_are_refused_and_not_shown(
     monkeypatch: pytest.MonkeyPatch, secret: str
 ) -> None:

@@ -4,6 +4,7 @@ import json
 import os
 import socket
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -74,3 +75,20 @@ def test_an_init_script_has_the_same_results_in_two_runs(stores, tmp_path):
         if found != expected or found[0]
     ]
     assert not wrong, "\n".join(dict.fromkeys(wrong))
+
+
+@pytest.mark.parametrize("script", ["image_script.sh", "settings_script.sh"])
+def test_each_line_of_a_job_succeeds(stores, tmp_path, script):
+    real = Path(program("mc")).parent
+    own = f"{Path(__file__).parents[3] / 'cluster/image'}:{Path(sys.executable).parent}" if "image" in script else real
+    failed = []
+    for name, server, programs in zip(("minio", "trilith"), stores, (real, own), strict=True):
+        (folder := tmp_path / name).mkdir()
+        environ = {"PATH": f"{programs}:{os.environ['PATH']}", "HOME": str(folder), "URL": server.url}
+        environ |= {"ROOT_USER": server.access_key, "ROOT_PASSWORD": server.secret_key}
+        for line in Path(__file__).with_name(script).read_text().splitlines():
+            done = subprocess.run(
+                ["sh", "-c", line], cwd=folder, env=environ, capture_output=True, text=True, timeout=300, check=False
+            )
+            failed += [f"{name}: {line}\n{done.stderr}"] if done.returncode else []
+    assert not failed, "\n".join(failed)
