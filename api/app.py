@@ -221,7 +221,10 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     jobs = JobHandlers(
         Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
     )
-    routes = {**jobs.routes(), **InventoryHandlers(Inventories(meta, data.authorizer, keyring)).routes()}
+    routes = {
+        **jobs.routes(),
+        **InventoryHandlers(Inventories(meta, data.authorizer, keyring, config.s3.like_minio)).routes(),
+    }
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, routes)
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(

@@ -535,7 +535,10 @@ def _use_numbers(raw: dict[str, Any]) -> str | None:
                 number: float | None = parse_size(text.removesuffix("/s") if "_per_s" in key else text)
                 allowed = 'a number of bytes, or a size such as "128 MiB"'
             elif key.endswith(("_s", "_s_min", "_s_max")) and "_per_s" not in key:
-                number, allowed = parse_seconds(text), 'a number of seconds, or a duration such as "500ms" or "1h"'
+                number, allowed = (
+                    parse_seconds(text.lower()),
+                    'a number of seconds, or a duration such as "500ms" or "1h"',
+                )
             else:
                 number, allowed = None, "a number, without quotes"
             if number is None:

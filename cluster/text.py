@@ -132,9 +132,9 @@ def parse_size(text: str) -> int | None:
 
 
 def parse_seconds(text: str) -> float | None:
-    """The seconds of a duration such as 500ms, 90s, 1.5h or 2 weeks, or None."""
+    """The seconds of a duration such as 500ms, 90s, 1.5h or 2 weeks, or None. So is `6M`, which may mean months."""
     match = _DURATION.fullmatch(text)
-    if match is None:
+    if match is None or match[2] == "M":
         return None
     from fractions import Fraction
 

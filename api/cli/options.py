@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from api.cli.doubts import prefix_doubt, size_doubt
 from api.cli.grammar import Renamed
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_directory, find
@@ -82,6 +83,13 @@ def config_of(directory: str | None) -> Config:
     return config
 
 
+def warn(doubt: str) -> None:
+    """Print a result of `api.cli.doubts`, except while a shell completes the command line."""
+    context = click.get_current_context(silent=True)
+    if doubt and not (context and context.resilient_parsing):
+        click.echo(f"warning: {doubt}", err=True)
+
+
 class Size(click.ParamType[int]):
     """A number of bytes: 16777216, 16M, 16MiB."""
 
@@ -92,6 +100,7 @@ class Size(click.ParamType[int]):
         size = parse_size(str(value))
         if size is None:
             self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
+        warn(size_doubt(str(value)))
         return size
 
 
@@ -105,8 +114,8 @@ class Duration(click.ParamType[int]):
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Parse the value."""
-        text = str(value).strip().lower()
-        if self._never and text == "never":
+        text = str(value).strip()
+        if self._never and text.lower() == "never":
             return 0
         seconds = parse_seconds(text)
         if not seconds or not seconds.is_integer():
@@ -129,7 +138,16 @@ class Text(click.ParamType[str]):
         return value
 
 
-TEXT = Text()
+class Prefix(Text):
+    """The beginning of the keys that a rule or a job selects."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Check the value."""
+        warn(prefix_doubt(prefix := super().convert(value, param, ctx)))
+        return prefix
+
+
+TEXT, PREFIX = Text(), Prefix()
 
 
 class Bucket(Text):

@@ -69,6 +69,8 @@ def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | No
     if clock := _CLOCK.fullmatch(text):
         return round(1000 * _of_clock(clock, now_s))
     if ago := _AGO.fullmatch(re.sub(r"^an? ", "1 ", lower)):
+        if re.search(r"[0-9] ?M(?![A-Za-z])", text):
+            raise _invalid(text, "may mean minutes or months; write min, or a number of days")
         spans = [parse_seconds(span) for span in _SPAN.findall(ago["spans"])]
         if None in spans:
             return None

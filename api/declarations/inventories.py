@@ -57,7 +57,7 @@ async def _write(site: Site, name: str, table: BucketTable) -> None:
         if rule.id not in wanted:
             await site.commit(SetInventory(name, rule.id, None))
     for rule in (rule for rule in wanted.values() if rule not in present):
-        s3.check_configuration(new := _to_s3(rule), rule.id)
+        s3.check_configuration(new := _to_s3(rule), rule.id, like_minio=site.config.s3.like_minio)
         await site.bucket(new.target.name)
         await site.buckets.require_key(rule.encrypt if isinstance(rule.encrypt, str) else "", site.call())
         definition = Definition(msgspec.msgpack.encode(new), root_starter(site.root), new.every_days)

@@ -124,7 +124,7 @@ def s3_components(
             **NotificationHandlers(notifications).table(),
             **EncryptionHandlers(buckets, operations.rewrites).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
-            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring)).table(),
+            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring, section.like_minio)).table(),
             **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
         },

@@ -5,7 +5,7 @@ from collections import Counter
 import click
 
 from api.cli.bucket_snapshots.points import resolve
-from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, PREFIX, TEXT, client_of, reaches_cluster
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
 from api.client.listings import LIST_PAGE, pages
@@ -18,7 +18,7 @@ from api.native.bucket_snapshots_schema import DifferencePage
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("old", metavar="FROM", type=TEXT)
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
-@click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
+@click.option("--prefix", type=PREFIX, default="", help="Only keys that begin with this.")
 @reaches_cluster
 def diff(
     name: str, old: str, new: str | None, prefix: str, directory: str | None, endpoint: str | None, as_json: bool

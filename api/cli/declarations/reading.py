@@ -1,16 +1,24 @@
 """Reads the TOML file of `trilith apply`, with the files and variables that it names."""
 
 import os
+import re
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from api.cli.options import read_required
+from api.cli.doubts import has_placeholder, prefix_doubt, rights_doubt, size_doubt, suffix_doubt
+from api.cli.options import read_required, warn
+from api.client.progress import shown
 from api.declarations.schema import SECRETS, Declaration, Source, Table, parse, refuse_problems
 from cluster.errors import Refused
 from cluster.typed_files import name_of, read_secret, read_text
+
+_SIGNING_IN = SECRETS | {"url", "login"}
+_PLACE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
+"""How other programs say where a secret is."""
 
 
 def read_declaration(file: str) -> Declaration:
@@ -27,6 +35,9 @@ def read_declaration(file: str) -> Declaration:
                 return _text_of(value, Path(file).parent, is_line=path[2] in SECRETS - {"certificate"})
             except (OSError, ValueError) as error:
                 problems.append(f"{'.'.join(path)}: {error}")
+        elif isinstance(value, str) and path[2] in _SIGNING_IN and (has_placeholder(value) or _PLACE.match(value)):
+            remedy = 'write { env = "NAME" } or { file = "PATH" }, without quotes around the braces'
+            problems.append(f"{'.'.join(path)}: this text itself would be the {path[2]}; {remedy}")
         elif isinstance(value, Table):
             return msgspec.structs.replace(value, **resolved(value.given(), *path))
         elif isinstance(value, dict):
@@ -35,7 +46,38 @@ def read_declaration(file: str) -> Declaration:
 
     declaration: Declaration = resolved(parse(values))
     refuse_problems(problems)
+    for doubt in _doubts(values):
+        warn(shown(doubt))
     return declaration
+
+
+def _doubts(value: Any, *path: str) -> Iterator[str]:
+    """Warnings about the values of a valid file."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from _doubts(name if path[2:] == ("rights",) else inner, *path, name)
+    elif isinstance(value, list):
+        for inner in value:
+            yield from _doubts(inner, *path)
+    elif path[2] not in SECRETS and (doubt := _doubt(str(value), path)):
+        yield f"{'.'.join(path)}: {doubt}"
+
+
+def _doubt(text: str, path: tuple[str, ...]) -> str:
+    if has_placeholder(text):
+        return "it has a variable, which is not replaced"
+    match path[2:]:
+        case ("rights", _):
+            return rights_doubt(text)
+        case ("lifecycle" | "replication" | "notification" | "inventory", "prefix"):
+            return prefix_doubt(text, path[1])
+        case ("notification", "suffix"):
+            return suffix_doubt(text)
+        case ("quota" | "limit_bytes" | "bandwidth",) | ("lifecycle", "larger_than" | "smaller_than"):
+            return (
+                f"{text} has no unit, so it means bytes" if re.fullmatch("[1-9][0-9]{0,2}", text) else size_doubt(text)
+            )
+    return ""
 
 
 def _text_of(source: Source, folder: Path, *, is_line: bool) -> str:

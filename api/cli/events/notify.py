@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from api.cli.doubts import prefix_doubt, suffix_doubt
 from api.cli.events.targets import (
     credentials_body,
     list_targets,
@@ -18,7 +19,7 @@ from api.cli.events.targets import (
     try_target,
 )
 from api.cli.grammar import Verbs, variant
-from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
+from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator, warn
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -74,8 +75,7 @@ def notify(
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
                 say_signing_secret(entry)
-            if "*" in prefix + suffix:
-                say("warning: * is no wildcard here, so the rule selects only keys that contain a star")
+            warn(prefix_doubt(prefix) or suffix_doubt(suffix))
             if entry.format != "minio":
                 _test(client, entry.name)
     if as_json:

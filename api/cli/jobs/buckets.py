@@ -15,7 +15,7 @@ from api.cli.jobs.following import (
     start,
     warn_of_plain,
 )
-from api.cli.options import BUCKET, TEXT, client_of, plan_option, reaches_cluster, yes_option
+from api.cli.options import BUCKET, PREFIX, TEXT, client_of, plan_option, reaches_cluster, yes_option
 from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
@@ -26,7 +26,7 @@ from metaraft.protocol.jobs import Counts
 
 _STEPS_SHOWN_MAX = 10
 
-_prefix_option = click.option("--prefix", type=TEXT, default="", help="Only the keys that begin with this.")
+_prefix_option = click.option("--prefix", type=PREFIX, default="", help="Only the keys that begin with this.")
 
 
 @click.command()

@@ -4,9 +4,10 @@ from typing import Any
 
 import click
 
+from api.cli.doubts import target_doubt
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.kept_encryption import KeptEncryption
-from api.cli.options import client_of, plan_option, reaches_cluster
+from api.cli.options import client_of, plan_option, reaches_cluster, warn
 from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import names
@@ -47,6 +48,7 @@ def mv(
     if plan and not recursive:
         raise click.UsageError("--plan needs --recursive")
     old, new = names.parse(source), names.parse(target)
+    warn(target_doubt(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
         raise click.UsageError(f"{source!r} names a folder; add --recursive")
     with client_of(directory, endpoint) as client:

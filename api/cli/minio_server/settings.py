@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from api.cli.doubts import has_placeholder
 from api.cli.local.first_start import checked_root_key, root_key
 from api.minio_config.variables import Variables, docker_secret
 from cluster.config import Config
@@ -43,7 +44,8 @@ def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
     """Make this the only root key of a stopped cluster on one machine, and yield what to say. A renamed root keeps its
     account. A password that was rotated away does not return."""
     present = read_credentials(file := config.path(config.identity.credentials))
-    secret = key.secret_key
+    if has_placeholder(secret := key.secret_key):
+        yield "warning: the root password looks like a variable that nothing has replaced, so it is easy to guess"
     if secret != present.secret_key and not is_open_to_hosts(config) and is_retired(config, secret):
         secret = present.secret_key
         yield (

@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import click
 
+from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.objects import (
@@ -21,7 +22,7 @@ from api.cli.objects.objects import (
     require_objects_below,
     upload,
 )
-from api.cli.options import reaches_cluster, refuse_version_of_many, version_option
+from api.cli.options import reaches_cluster, refuse_version_of_many, version_option, warn
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts
@@ -190,6 +191,7 @@ def _copy(
                 require_objects_below(client, names.parse(source))
         else:
             pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
+        warn(target_doubt(names.parse(target).key))
         require_encryption(client, names.parse(target).bucket)
         kept = KeptEncryption(client, names.parse(target).bucket)
         for origin, goal in pairs:

@@ -12,7 +12,17 @@ import click
 import msgspec
 
 from api.cli.grammar import Renamed, Verbs
-from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, with_options, yes_option
+from api.cli.options import (
+    BUCKET,
+    PREFIX,
+    TEXT,
+    Size,
+    client_of,
+    reaches_cluster,
+    read_document,
+    with_options,
+    yes_option,
+)
 from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
@@ -66,7 +76,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
         click.option("--move-days", type=age, metavar="DAYS", help="Move objects of this age to the class of --to."),
         click.option("--move-noncurrent-days", type=age, metavar="DAYS", help="Move versions replaced this long ago."),
         click.option("--to", type=classes, metavar="CLASS", help="The storage class, such as STANDARD_IA."),
-        click.option("--prefix", type=TEXT, help="Only keys that begin with this."),
+        click.option("--prefix", type=PREFIX, help="Only keys that begin with this."),
         click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag."),
         click.option("--larger-than", type=Size(), help="Only objects above this size."),
         click.option("--smaller-than", type=Size(), help="Only objects below this size."),

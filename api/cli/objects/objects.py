@@ -9,9 +9,18 @@ from typing import Any
 
 import click
 
+from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
-from api.cli.options import Size, bypass_option, client_of, reaches_cluster, refuse_version_of_many, version_option
+from api.cli.options import (
+    Size,
+    bypass_option,
+    client_of,
+    reaches_cluster,
+    refuse_version_of_many,
+    version_option,
+    warn,
+)
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
@@ -102,6 +111,7 @@ def upload(
             sent = headers | kept.headers(name if replaces and keeps else None)
             return multipart.put_file(access, client, file, name, progress, sent, options, notes.append)
 
+        warn(target_doubt(names.parse(target).key))
         require_encryption(client, names.parse(target).bucket)
         if source == "-":
             name = names.with_key(target)

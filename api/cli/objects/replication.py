@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from api.cli.grammar import Verbs, variant
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, PREFIX, TEXT, client_of, reaches_cluster
 from api.cli.output import meter, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode, status_of
@@ -61,7 +61,7 @@ _KINDS = {
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("target", type=TEXT, required=False)
-@click.option("--prefix", type=TEXT, help="Only keys that begin with this.")
+@click.option("--prefix", type=PREFIX, help="Only keys that begin with this.")
 @click.option("--no-existing", is_flag=True, help="Leave out the versions that exist already.")
 @click.option("--no-deletes", is_flag=True, help="Leave out delete markers, so that the target keeps showing objects.")
 @click.option("--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. The replicas stay.")

@@ -25,10 +25,11 @@ from typing import Literal
 
 import click
 
+from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
-from api.cli.options import reaches_cluster
+from api.cli.options import reaches_cluster, warn
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
@@ -101,6 +102,7 @@ def sync(
     try:
         with Client(access) as client, meter(quiet=as_json) as progress:
             if uploads:
+                warn(target_doubt(names.parse(target).key))
                 upload(access, client, Path(source), names.parse(target), options, result, progress)
             else:
                 _download(client, names.parse(source), Path(target), options, result, progress)

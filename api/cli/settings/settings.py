@@ -10,9 +10,10 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.doubts import has_placeholder, size_doubt
 from api.cli.grammar import Verbs
 from api.cli.local.named_paths import prepare_folder
-from api.cli.options import config_of, dir_option, json_option
+from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
 from api.cli.sharing import Sharing
 from api.host_sync.items import SETTING
@@ -83,6 +84,8 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str
             raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
         key = _known(config, key.strip())
         values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
+    for key, value in values.items():
+        warn(f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_doubt(str(value)))
     _change(config, values)
 
 

@@ -17,8 +17,9 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from api.cli.doubts import rights_doubt
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator
+from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator, warn
 from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -207,6 +208,8 @@ def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict
         raise click.UsageError(f"--bucket needs --rights: any of {','.join(RIGHTS)}")
     if rights and not buckets:
         raise click.UsageError("--rights needs --bucket BUCKET[/PREFIX]: where they apply")
+    for place in buckets:
+        warn(rights_doubt(place))
     if len(buckets) == 1 or len(rights) == 1:
         return {"buckets": buckets, "rights": [right for each in rights for right in each]}
     if len(buckets) != len(rights):

@@ -118,10 +118,12 @@ class InventoryConfiguration(_Element, frozen=True):
 decode_configuration = msgspec.msgpack.Decoder(InventoryConfiguration).decode
 
 
-def check_configuration(given: InventoryConfiguration, name: str) -> None:
+def check_configuration(given: InventoryConfiguration, name: str, *, like_minio: bool) -> None:
     """Raises Refused (InvalidArgument, NotImplemented) unless it can be stored under this id."""
     if given.target.format != "CSV":
         raise Refused("NotImplemented", f"reports have the format CSV; {given.target.format} is not supported")
+    if like_minio and "/" in (given.prefix[:1], given.target.prefix[:1]):
+        raise Refused("InvalidArgument", "with s3.like_minio no key begins with a slash, so remove it from the prefix")
     if (reason := _invalid(given, name)) is not None:
         raise Refused("InvalidArgument", reason)
 

@@ -28,6 +28,7 @@ class Inventories:
     meta: AccessMetadata
     authorizer: Authorizer
     keyring: Keyring
+    like_minio: bool
 
     async def all(self, bucket: str, call: Call) -> list[Inventory]:
         """The inventories by id."""
@@ -53,7 +54,7 @@ class Inventories:
             raise denied(call.principal, "")
         await require_configuring(self.authorizer, bucket, given, acting)
         await read(self.meta, GetBucket(bucket), call)  # only checks that the bucket exists
-        check_configuration(given, name)
+        check_configuration(given, name, like_minio=self.like_minio)
         await self.meta.require_level(4, "An inventory")
         await require_report(self.authorizer, bucket, given, acting)
         starter = starter_of(self.keyring, acting, is_lasting=True)
