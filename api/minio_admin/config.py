@@ -127,8 +127,12 @@ def _translate(
     # The files of a former target may be gone, and only its name is needed.
     without_files = {name: value for name, value in within(before).items() if not _FILE_KEY.search(name.lower())}
     old, new = Variables(given, without_files), Variables(given, within(after))
-    values = dict.fromkeys(given_settings(old)) | given_settings(new)
+    values: dict[str, Any] = dict.fromkeys(old_values := given_settings(old)) | given_settings(new)
     del values["s3.like_minio"]
+    if "oidc" in values:  # this one setting also has the issuers of `trilith settings set`
+        own = values["oidc"] or []
+        issuers = {one["issuer"] for one in (*old_values.get("oidc", ()), *own)}
+        values["oidc"] = [*(one for one in setting_value(config, "oidc") if one["issuer"] not in issuers), *own] or None
     former, ids = given_targets(old), {name.rpartition(":")[2].removeprefix("notify_") for name in names}
     every = dict.fromkeys(former) | given_targets(new)
     targets = {name: target for name, target in every.items() if name in ids or target != former.get(name)}

@@ -6,7 +6,10 @@ from api.minio_config.variables import PREFIX, Variables, parse_switch
 from cluster.errors import Refused
 
 _GUARDS = {
-    r"KMS_(KES_ENDPOINT|VAULT_ENDPOINT|SERVER)": "Trilith does not use this key server; `trilith kms add` uses Vault",
+    r"KMS_(KES_ENDPOINT|VAULT_ENDPOINT|SERVER)": (
+        "Trilith does not use this key server, and `trilith kms add` uses Vault. Only a running MinIO can read the "
+        "objects under its keys, so copy those by `trilith import s3`"
+    ),
     r"(POLICY_PLUGIN|POLICY_OPA|IAM_OPA)_URL": "Trilith decides by its own policies, and calls no other service",
     r"AUDIT_(KAFKA_ENABLE|LOGGER_HTTP_ENDPOINT).*": "the audit log goes to files, and to MINIO_AUDIT_WEBHOOK_ENDPOINT",
     r"BROWSER_HSTS_SECONDS": "the console sends no Strict-Transport-Security; let a proxy add that header",

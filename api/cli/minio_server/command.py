@@ -31,7 +31,7 @@ from api.cli.minio_server.folders import (
     needs_takeover,
     serve_as_owner,
 )
-from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets
+from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets, unless_full
 from api.cli.options import apis_option, copies_option, shape_of
 from api.cli.output import say
 from api.client.endpoint import directory_of
@@ -120,7 +120,7 @@ def server(
     )
     buckets, certificate = default_buckets(variables), _certificate(certs_dir, variables)
     values |= settings.given_authorities(Path(certificate[0]).parent if certificate else certs_dir)
-    steps, parity = _steps(variables, apply_file), given_parity(variables)
+    steps, parity = _steps(variables), given_parity(variables)
     paths = cluster_folders(given)
     for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None
     refuse_unobeyed(variables)
@@ -144,6 +144,8 @@ def server(
         empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
         steps.insert(0, partial(make_buckets, buckets, empty))
+        steps = [partial(unless_full, step) for step in steps]
+        steps += [partial(apply_at_start, apply_file)] if apply_file else []
         hand_over(variables)
         run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
 
@@ -179,7 +181,7 @@ def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] |
     return found
 
 
-def _steps(variables: Variables, apply_file: str | None) -> list[Step]:
+def _steps(variables: Variables) -> list[Step]:
     """Raises as `Variables`."""
     steps: list[Step] = [partial(store_targets, given_targets(variables))]
     if master_key := variables.secret("KMS_SECRET_KEY") or docker_secret("kms_master_key"):
@@ -189,7 +191,7 @@ def _steps(variables: Variables, apply_file: str | None) -> list[Step]:
         steps.append(partial(add_named_key, name))
     if variables.switch("KMS_AUTO_ENCRYPTION"):
         steps.append(encrypt_buckets)
-    return [*steps, partial(apply_at_start, apply_file)] if apply_file else steps
+    return steps
 
 
 def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
@@ -322,7 +324,7 @@ def _follow_variables(config: Config, variables: Variables, values: dict[str, An
     if differing := [name for name in values if setting_value(wanted, name) != setting_value(config, name)]:
         text = f"all hosts share their settings, so only `trilith settings set` changes {', '.join(differing)}"
         if any(name in PROTECTING and setting_value(config, name) == setting_value(_BLANK, name) for name in differing):
-            raise Refused("BadConfig", f"a variable cannot be obeyed: {text}")
+            raise Refused("BadConfig", f"a variable cannot be obeyed: {text}. Start without the variable to run that")
         say(text)
     return config
 

@@ -5,14 +5,25 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from api.cli.local.foreground import Step
 from api.cli.minio_server.buckets import make_bucket
 from api.cli.output import say
 from api.client.endpoint import local
-from api.client.http import Client
+from api.client.http import Client, status_of
 from api.minio_config.targets import Target
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.local.endpoints import Endpoints
+
+
+def unless_full(step: Step, config: Config, endpoints: Endpoints) -> None:
+    """Take a step. A full cluster starts without it, so that clients can read and delete."""
+    try:
+        step(config, endpoints)
+    except TrilithError as error:
+        if status_of(error) != "507":
+            raise
+        say(f"warning: not all variables are applied; make room, and restart the server: {error.message}")
 
 
 def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
@@ -27,7 +38,7 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
             except Refused as error:
                 message = f"the MINIO_NOTIFY_ variables of {name}: {error.message}"
                 if error.code != "LevelTooLow":  # the level of an upgraded server rises only after its start
-                    raise Refused(error.code, message) from error
+                    raise Refused(error.code, message, detail=error.detail) from error
                 say(f"warning: {message}")
 
 
@@ -47,7 +58,7 @@ def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
     try:
         with Client(local(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
-    except TrilithError as error:  # a full cluster must start too
+    except Refused as error:  # the name is not valid here, or the cluster's level is too low
         say(f"warning: the key of MINIO_KMS_SECRET_KEY was not created: {error.message}")
     if config.path(config.identity.cluster_key).is_relative_to(config.base):
         say(

@@ -5,14 +5,15 @@ from pathlib import Path
 
 from api.server.certificates import Certificate
 from cluster.identity import make_ca, make_node_certificate
+from cluster.local.public import CERTIFICATE, KEY, renew
 
 
-def shown(certificate: Certificate) -> bytes:
-    """The certificate that a client without SNI sees."""
+def shown(certificate: Certificate, name: str | None = None) -> bytes:
+    """The certificate that a client sees that asks for this name."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting = ssl.create_default_context()
     trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
-    client = trusting.wrap_bio(to_client, to_server)
+    client = trusting.wrap_bio(to_client, to_server, server_hostname=name)
     server = certificate.context.wrap_bio(to_server, to_client, server_side=True)
     for side in (client, server, client, server):
         try:
@@ -43,3 +44,14 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there_too(tmp_path: Path
     assert shown(certificate) == new
     file.unlink()
     assert shown(certificate) == new
+
+
+def test_a_subfolder_of_minios_certificates_serves_its_names(tmp_path: Path) -> None:
+    for folder, name in ((tmp_path, "main.test"), (tmp_path / "other", "*.other.test")):
+        folder.mkdir(exist_ok=True)
+        renew(folder, [name])
+        (folder / CERTIFICATE).rename(folder / "public.crt")
+        (folder / KEY).rename(folder / "private.key")
+    certificate = Certificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))
+    assert b"other.test" in shown(certificate, "s3.Other.test")
+    assert b"main.test" in shown(certificate, "unknown.test") == shown(certificate)

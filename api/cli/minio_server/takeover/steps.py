@@ -64,10 +64,6 @@ _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
 _RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
-_SSE_S3 = (
-    b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
-    b"</ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
-)
 
 
 class _Copied(Refused):
@@ -210,8 +206,6 @@ class Takeover:
             for bucket in found.buckets:
                 with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
                     _abort_uploads(client, bucket.name)
-                    if _AUTO_ENCRYPTION in self._settings:
-                        _encrypt_new_objects(client, bucket.name)
         return outcome
 
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
@@ -270,11 +264,3 @@ def _abort_uploads(client: S3Client, bucket: str) -> None:
         for one in uploads:
             path = path_of(bucket, unquote_plus(one.value("Key") or ""))
             client.call("DELETE", path, query={"uploadId": one.value("UploadId") or ""}).body()
-
-
-def _encrypt_new_objects(client: S3Client, bucket: str) -> None:
-    """MINIO_KMS_AUTO_ENCRYPTION applies also to the buckets that exist."""
-    with suppress_refused("ServerSideEncryptionConfigurationNotFoundError"):
-        client.call("GET", path_of(bucket), query={"encryption": ""}).body()
-        return
-    client.send("PUT", path_of(bucket), _SSE_S3, {"encryption": ""}).body()

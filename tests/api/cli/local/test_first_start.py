@@ -119,7 +119,7 @@ def test_a_root_key_is_read_from_a_file_and_never_quoted(tmp_path: Path, monkeyp
     file = tmp_path / "key.json"
     file.write_text(json.dumps({"access_key": "admin", "secret_key": "long-secret"}))
     assert root_key(file) == Credentials("admin", "long-secret")
-    file.write_text('{"access_key": "admin", "secret_key": "a secret with spaces"}')
+    file.write_text('{"access_key": "admin", "secret_key": " a secret with spaces around it "}')
     for source in (None, file):
         with pytest.raises(Refused) as refused:
             root_key(source)

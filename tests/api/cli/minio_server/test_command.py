@@ -153,9 +153,7 @@ def test_no_variable_undoes_a_rotation():
 
 def test_values_are_read_as_minio_reads_them():
     image = {"ROOT_USER_FILE": "access_key", "KMS_SECRET_KEY_FILE": "kms_master_key", "CONFIG_ENV_FILE": "config.env"}
-    run(
-        **image, DOMAIN="localhost:9000,https://S3.Example.com/", SITE_REGION="Home_Lab", SERVER_URL="http://my_s3:9000"
-    )
+    run(**image, DOMAIN="localhost:9000,https://S3.Example.com/", SITE_REGION="Home_Lab")
     assert (config().s3.domains[:2], config().s3.region) == (("localhost", "s3.example.com"), "Home_Lab")
     for password in ("four words in a row", "long-enough\n", "пароль", "x" * 200):
         run(ROOT_USER="shop\n", ROOT_PASSWORD=password, ROOT_PASSWORD_FILE="missing", CONFIG_ENV_FILE="missing")
