@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
-from api.host_sync.items import AUTHORITY, read_item
+from api.host_sync.items import AUTHORITY, MINIO_CONFIG, files_of, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import apply_shared, deferred_changes, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
@@ -126,6 +126,8 @@ class HostSync:
         config, meta, files = self._config, self._meta, synced.files
         if AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
+        elif MINIO_CONFIG not in items and files_of(config, MINIO_CONFIG)[0].exists():  # set before the cluster grew
+            files = await share(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share(config, meta, recipient, {})
         if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):

@@ -15,6 +15,10 @@ import botocore.session
 import pytest
 from botocore.config import Config
 
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from api.minio_admin.encryption import encrypt
+from api.minio_config.stored import read_stored
 from cluster.config import FILE_NAME, load
 from cluster.identity import read_credentials
 from cluster.process import read_pid
@@ -249,10 +253,16 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(hosts: Hos
 def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(hosts: Hosts) -> None:
     content, first = random_bytes(100_000).hex(), hosts.folders[1]
     (first / "photos").mkdir(parents=True)
+
+    def set_config(host: int, line: bytes) -> None:
+        with entered(host), S3Client(Access("http://127.0.0.1:9000", "minioadmin", "minioadmin"), region="") as admin:
+            admin.send("PUT", "/minio/admin/v3/set-config-kv", encrypt("minioadmin", line), {}).body()
+
     with subprocess.Popen(command_line(1, "server", str(first))) as server:
         try:
             block_until((first / "endpoints.json").exists)
             hosts.run(1, "put", "-", "photos/k", input=content)
+            set_config(1, b"scanner speed=slow")
             failing = ("host", "add", "--address", address_of(1), "--secret-file", str(first / "missing"))
             assert "BadSecret" in trilith(1, *failing, "--dir", str(first), check=False).stderr
             disks = json.loads(trilith(1, "disk", "list", "--json", "--dir", str(first)).stdout)
@@ -266,6 +276,11 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(hosts: Ho
                 return (facts.get("copies"), facts.get("bucket_copies")) == (3, [3]) and is_rewritten
 
             block_until(lambda: hosts.wait_safe(3), is_safe, timeout_s=PATIENCE_S)
+            set_config(3, b"site region=lab")
+            block_until(lambda: load(first / FILE_NAME).s3.region == "lab")
+            block_until(
+                lambda: read_stored(load(first / FILE_NAME)).keys() == {"MINIO_SCANNER_SPEED", "MINIO_SITE_REGION"}
+            )
         finally:
             server.terminate()
     assert hosts.run(3, "cat", "photos/k") == content
