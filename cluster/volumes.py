@@ -62,6 +62,11 @@ def mount_of(folder: Path) -> str:
     return " ".join(_mounts().get(_mount_id(folder), "").split(" ")[3:5])
 
 
+def is_in_memory(folder: Path) -> bool:
+    """Whether the files of a folder count against the memory limit. Blocking. Raises OSError."""
+    return " - tmpfs " in _mounts().get(_mount_id(folder), "")
+
+
 def is_mount_point(folder: Path) -> bool:
     """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
     return _mount_id(folder) != _mount_id(folder / "..")

@@ -20,11 +20,14 @@ from api.backup.fill import fill_chunks, lost_among
 from api.backup.objects import SavedRun, Taken, id_of
 from api.backup.version_writer import VersionWriter
 from api.client.names import Name
+from api.data.chunk_rows import QUERIED_MAX
+from api.data.readability import Readability
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.outside_proxy import set_proxy
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import Condition, DeleteObject
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
 from metaraft.protocol.queries.buckets import GetBucket
@@ -126,7 +129,7 @@ class _Keys:
             versions = [replace(versions[0], null=True)]
         live, current = self._live(key), versions[0]
         there = {*map(_identity, live)}
-        healed = sum(self._heal(by_revision[one.revision]) for one in versions if _identity(one) in there)
+        healed = sum(self._heal(by_revision[one.revision], id_of(one)) for one in versions if _identity(one) in there)
         if (plan := plan_key(versions, live, overwrite=self.overwrite)) is None:
             return Taken("newer")
         writes = [(one, Original(id_of(one), one.created_ms, one.etag)) for one in plan.writes]
@@ -171,14 +174,24 @@ class _Keys:
         described = attrgetter("size", "content_type", "headers", "user_metadata", "tags")
         return described(live) == described(self.saved.version(self.source, listed))
 
-    def _heal(self, listed: ListedVersion) -> bool:
+    def _heal(self, listed: ListedVersion, live_id: str) -> bool:
         """Store the lost chunks of a version that the bucket has, and return whether there were any."""
-        parts, has_lost = self.saved.parts(self.saved.version(self.source, listed)), False
-        for ids in batched((ref.chunk_id for _, part in parts for ref in part.chunks), 64, strict=False):
-            for chunk_id in self.cluster.call(lost_among, self.cluster.admin, ids):
-                fill_chunks(self.cluster, [self.saved.chunk(chunk_id)])
-                has_lost = True
-        return has_lost
+        cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, Which.of(live_id))
+        if not listed.size or not cluster.call(self._is_unreadable, name):
+            return False
+        for _, part in self.saved.parts(self.saved.version(self.source, listed)):
+            for ids in batched((ref.chunk_id for ref in part.chunks), QUERIED_MAX, strict=False):
+                for chunk_id in cluster.call(lost_among, cluster.admin, ids):
+                    fill_chunks(cluster, [self.saved.chunk(chunk_id)])
+        if cluster.call(self._is_unreadable, name):
+            fault = f"the version {live_id} was rewritten after the run, and no disk serves it"
+            raise Corrupt("NoGoodCopy", f"{fault}; delete that version and repeat this, or use another bucket")
+        return True
+
+    async def _is_unreadable(self, name: ObjectName) -> bool:
+        admin = self.cluster.admin
+        readability = Readability(admin.nodes, self.cluster.client, admin.config.limits.inline_bytes)
+        return all(await readability.unreadable([name], admin.meta.deadline()))
 
 
 def _unchanged(newest: ListedVersion | ObjectDone | None) -> Condition:

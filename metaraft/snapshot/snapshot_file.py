@@ -30,7 +30,9 @@ from cluster.disk import free_bytes, is_read_only, sync_directory, sync_file
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
 from cluster.linux import fcntl
+from cluster.machine import memory_bytes
 from cluster.tasks import open_tasks
+from cluster.volumes import is_in_memory
 from metaraft.rows.lmdb import LmdbReader, errors, open_file
 from metaraft.snapshot.row_sums import set_hash_of
 from metaraft.storage.database import Store
@@ -141,14 +143,16 @@ def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
         yield txn
 
 
-def roomy_folder(own: Path, spare: Path, size: int = 64 * MIB) -> Path:
-    """A folder for a temporary snapshot of this size. If the drive of `own` is read-only or lacks the room, this is
-    whichever has the most room: that folder, the system's temporary folder, or `spare`."""
+def roomy_folder(own: Path, spare: Path, size: int = 0) -> Path:
+    """A folder for a temporary snapshot of this size, if that is known. If the drive of `own` is read-only or lacks
+    the room, this is whichever has the most room: that folder, the system's temporary folder, or `spare`."""
 
     def room(folder: Path) -> int:
-        return free_bytes(folder) if os.access(folder, os.W_OK) and not is_read_only(folder) else -1
+        if not os.access(folder, os.W_OK) or is_read_only(folder):
+            return -1
+        return -1 if folder != own and is_in_memory(folder) and size > memory_bytes() // 8 else free_bytes(folder)
 
-    if room(own) >= ROOM_FACTOR * size:
+    if room(own) >= ROOM_FACTOR * (size or 64 * MIB):
         return own
     return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=room)  # noqa: S108 - callers use `tempfile`
 

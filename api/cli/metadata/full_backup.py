@@ -247,7 +247,7 @@ def open_backup(
     if directory is not None or text.startswith(TARGET):
         config = config_of(directory)
     elif (needs_key or is_remote(text)) and key_file is None:
-        with suppress(TrilithError):  # `open_destination` asks for the key
+        with suppress(TrilithError, OSError):  # `open_destination` asks for the key
             config = config_of(None)
     if config is None and not is_remote(text) and os.geteuid() == 0:  # the files must stay usable for the schedule
         act_as_owner(root_folder(text))
