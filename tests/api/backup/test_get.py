@@ -123,7 +123,7 @@ async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_versioned", [False, True])
+@pytest.mark.parametrize("is_versioned", [pytest.param(False, marks=pytest.mark.exhaustive), True])
 async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(tmp_path, is_versioned):
     async with with_s3(tmp_path) as (site, s3):
         if is_versioned:

@@ -57,7 +57,7 @@ DAMAGE = {
 }
 
 
-@pytest.mark.sample(every=9)
+@pytest.mark.sample(every=24)
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("kind", ["packs/*/*", "index/*", "runs/*", "states/*.ids.*", "states/*.metadata.*", "keys/*"])
 async def test_the_schedule_alone_mends_each_kind_of_file(tmp_path, monkeypatch, kind, damage):
@@ -119,6 +119,7 @@ async def test_a_verdict_lasts_until_the_chunk_is_sent_again(tmp_path, monkeypat
         assert (added.run.sent_chunks, added.run.damaged_files, added.damaged_runs) == (1, (), [])
 
 
+@pytest.mark.exhaustive
 async def test_a_run_that_nothing_can_read_does_not_stop_the_removal_of_others(tmp_path):
     async with running_site(tmp_path) as site:
         await site.put("a")
