@@ -70,7 +70,7 @@ def _nats(fields: _Fields) -> Target:
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",
         "user": fields.text("USERNAME"),
-        "secret": fields.text("PASSWORD") or fields.text("TOKEN"),
+        "secret": fields.files("USER_CREDENTIALS") or fields.text("PASSWORD") or fields.text("TOKEN"),
         "ca": fields.files("CERT_AUTHORITY"),
         "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
     }

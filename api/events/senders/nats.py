@@ -4,10 +4,13 @@ A stream of JetStream acknowledges each message, and drops a repeated one by its
 acknowledged once the server has passed it to the present subscribers, if there are any.
 """
 
+import base64
 import re
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import Any
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from nats.aio.client import Client
 from nats.errors import Error, NoServersError
 from nats.js.errors import NoStreamResponseError
@@ -20,6 +23,7 @@ from cluster.limits import BROKER_WAIT_S
 
 _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
+_CREDENTIALS = re.compile(r"BEGIN NATS USER JWT-+\s+(\S+)\s.*\b(SU[A-Z2-7]{56})\b", re.DOTALL)
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
@@ -33,6 +37,14 @@ def check(destination: Destination) -> BrokerUrl:
     if not _SUBJECT.fullmatch(url.path):
         raise invalid_url("it needs a subject without spaces and wildcards", _FORM)
     return url
+
+
+def _login(to: Destination) -> dict[str, Any]:
+    """The library's arguments for a password, a token, or the content of a `.creds` file."""
+    if (found := _CREDENTIALS.search(to.secret)) is None:
+        return {"user": to.user, "password": to.secret} if to.user else {"token": to.secret or None}
+    key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])  # between type and checksum
+    return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
 
 class _Connection:
@@ -59,9 +71,7 @@ class _Connection:
                 name="trilith",
                 tls=tls_context(to.ca, to.certificate) if to.url.startswith("natss:") else None,
                 tls_hostname=self._server[0],
-                user=to.user or None,
-                password=to.secret if to.user else None,
-                token=None if to.user else to.secret or None,
+                **_login(to),
                 error_cb=self._note,
                 allow_reconnect=False,
                 max_reconnect_attempts=1,  # which also limits the attempts at a first connection

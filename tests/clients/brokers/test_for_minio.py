@@ -1,12 +1,18 @@
 """Real Redis, and NATS without JetStream, as the targets of MinIO's variables."""
 
+import base64
 import json
 import socket
 import subprocess
+from binascii import crc_hqx
 from dataclasses import replace
 
 import pytest
+import trio
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from api.cli.minio_server import steps
+from api.events.senders import Destination
 from api.minio_config.targets import given_targets
 from api.minio_config.variables import Variables
 from cluster.errors import Unavailable
@@ -113,3 +119,41 @@ def test_a_subscriber_of_nats_gets_each_message_once_and_a_refusal_is_named(tmp_
             assert received() == [b"[1]", b"[2]"]
         with pytest.raises(Unavailable, match="permissions violation"):
             send(replace(to, url=to.url.replace("events", "events.denied")), b"[3]")
+
+
+def test_nats_accepts_a_file_of_credentials(tmp_path):
+    def text(raw):
+        return base64.b32encode(raw + crc_hqx(raw, 0).to_bytes(2, "little")).decode().rstrip("=")
+
+    def token(kind, by, **limits):
+        claims = {"iss": names[by], "sub": names[kind], "nats": {"type": kind, "version": 2, **limits}}
+        parts = [json.dumps(one).encode() for one in ({"typ": "JWT", "alg": "ed25519-nkey"}, claims)]
+        signed = b".".join(base64.urlsafe_b64encode(one).rstrip(b"=") for one in parts)
+        return (signed + b"." + base64.urlsafe_b64encode(keys[by].sign(signed)).rstrip(b"=")).decode()
+
+    prefixes, unlimited = {"operator": b"\x70", "account": b"\0", "user": b"\xa0"}, {"subs": -1, "payload": -1}
+    keys = {kind: Ed25519PrivateKey.from_private_bytes(prefix * 32) for kind, prefix in prefixes.items()}
+    names = {kind: text(prefixes[kind] + key.public_key().public_bytes_raw()) for kind, key in keys.items()}
+
+    class WithOperator(PlainNats):
+        def prepare(self):
+            line, account = super().prepare(), token("account", "operator", limits=unlimited | {"conn": -1})
+            (tmp_path / "nats.conf").write_text(f"""listen: "127.0.0.1:{self.port}"
+                operator: {token("operator", "operator")}
+                resolver: MEMORY
+                resolver_preload: {{ {names["account"]}: {account} }}""")
+            return line
+
+    start = f"-----BEGIN NATS USER JWT-----\n{token('user', 'account', **unlimited)}\n-----BEGIN USER NKEY SEED-----\n"
+    with WithOperator(tmp_path) as nats:
+        url = f"nats://127.0.0.1:{nats.port}/events?jetstream=off"
+        send(Destination(url, secret=start + text(b"\x95\0" + prefixes["user"] * 32)), b"[1]")
+        with pytest.raises(Unavailable, match=r"(?i)authorization"):
+            send(Destination(url, secret=start + text(b"\x95\0" + bytes(32))), b"[1]")
+
+
+async def test_a_server_of_level_4_starts_without_its_target_in_redis(monkeypatch, capsys):
+    async with running_site(steward=False, level=4) as site:
+        monkeypatch.setattr(steps, "local", lambda *_: site.operator)
+        await trio.to_thread.run_sync(steps.store_targets, {"JOBS": {"url": "redis://127.0.0.1:1?list=a"}}, None, site)
+    assert "warning: the MINIO_NOTIFY_ variables of JOBS" in capsys.readouterr().err
