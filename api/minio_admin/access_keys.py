@@ -156,7 +156,7 @@ async def _list_many(admin: AdminRequest) -> object:
     return await keys_by_user(admin, parents)
 
 
-async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, object]:
+async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, dict[str, object]]:
     """The keys of these users, as far as the call's `listType` asks for them."""
     if admin.query.get("listType") == ["sts-only"]:
         raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")

@@ -2,13 +2,18 @@
 
 from functools import partial
 
+import trio
+
+from api.access.external import WebUser, decode_user, is_stand_in
+from api.minio_admin.access_keys import keys_by_user
 from api.minio_admin.config import APPLIED, body_text, change, sections
 from api.minio_admin.request import AdminRequest, Route, Routes
-from api.minio_config.sections import Sections, parse_pairs, variable_of
-from api.minio_config.stored import handed_over
+from api.minio_config.sections import Sections, parse_pairs, sections_of, variable_of
+from api.minio_config.stored import handed_over, read_stored
 from api.minio_config.variables import parse_switch
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 from cluster.oidc import role_name
+from metaraft.protocol.iam.queries import ListAccessKeys
 
 _ADDRESS = {"ldap": "server_addr", "openid": "config_url"}
 """The key without which a section of each kind describes no provider."""
@@ -77,6 +82,28 @@ async def _list(kind: str, admin: AdminRequest) -> object:
     ]
 
 
+async def _keys_of_issuers(admin: AdminRequest) -> object:
+    """`mc idp openid accesskey list`: the users with keys, by provider."""
+    wanted = admin.query.get("users", [])
+    if wanted or admin.query.get("all") == ["true"]:
+        await admin.require_for_all("ListUsers", "ListAccessKeys")
+        names = [one.name for one in await admin.entities("user")]
+    else:
+        names = [admin.call.principal.user_name]
+    in_force = sections_of(await trio.to_thread.run_sync(read_stored, admin.parts.config) | handed_over().variables)
+    providers = {pairs.get("client_id"): name.partition(":")[2] for name, pairs in in_force.items()}
+    found: dict[str, list[object]] = {}
+    for name, listed in (await keys_by_user(admin, filter(is_stand_in, names))).items():
+        with suppress_refused("NoSuchEntity"):
+            keys = (await admin.read(ListAccessKeys(admin.entity("user", name)))).keys
+            user = next((decode_user(key.external) for key in keys if key.external), None)
+            if isinstance(user, WebUser) and (not wanted or {name, user.subject, user.name} & {*wanted}):
+                about = {"minioAccessKey": name, "ID": user.subject, "readableName": user.name}
+                found.setdefault(providers.get(user.audience) or "_", []).append({**about, **listed})
+    shown = found if admin.query.get("allConfigs") == ["true"] else admin.query.get("configName", ["_"])
+    return [{"configName": name, "users": found.get(name, [])} for name in shown]
+
+
 def _routes(kind: str) -> Routes:
     return {
         f"PUT idp-config/{kind}/NAME": Route(partial(_add, kind), decrypts=True, headers=APPLIED),
@@ -88,3 +115,4 @@ def _routes(kind: str) -> Routes:
 
 
 ROUTES = _routes("ldap") | _routes("openid")
+ROUTES["GET idp/openid/list-access-keys-bulk"] = Route(_keys_of_issuers, encrypts=True)

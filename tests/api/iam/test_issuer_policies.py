@@ -16,6 +16,7 @@ from cluster.errors import Refused
 from cluster.oidc import OidcConfig, invalid_oidc
 from tests.api.console.issuer_sign_in import PAGE, sign_in
 from tests.api.iam.issuer import running_issuer, token_of
+from tests.api.minio_admin.client import Admin
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
@@ -126,7 +127,8 @@ async def test_the_console_signs_in_at_minios_address_with_claims_of_user_info(i
         assert await rights(await assume(cluster, token_of(issuer.url), WebIdentityAccessToken="access")) == "GET"
 
 
-async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_is_removed(issuer):
+async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_is_removed(issuer, monkeypatch):
+    monkeypatch.setattr("api.minio_admin.encryption.encrypt", lambda _, data: data)
     issuer.claims["policy"] = "readwrite"
     async with cluster_for(issuer) as cluster:
         await sign_in(ann := Person(cluster), issuer, issuer.url.rstrip("/"))
@@ -135,7 +137,8 @@ async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_i
         assert await rights(key := Client(cluster, made["AccessKeyId"], made["SecretAccessKey"])) == "GET PUT"
         await assume(cluster, token_of(issuer.url, policy="readonly"))
         assert await rights(key) == "GET"
-        await cluster.call("DELETE", f"/users/{made['UserName']}", app=cluster.apps.operator)
+        [listed] = (await Admin(cluster)("GET idp/openid/list-access-keys-bulk", users="ann"))[0]["users"]
+        await cluster.call("DELETE", f"/users/{listed['minioAccessKey']}", app=cluster.apps.operator)
         assert await rights(key) == ""
 
 

@@ -106,7 +106,7 @@ def survey(
             found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
     if users:
         plan = plan_users(volume, DEFAULT_ROOT)
-        found.users = len(plan.users)
+        found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
         for what, reason in plan.losses.items():
             found.losses.add(what, reason)
     return found
