@@ -17,6 +17,7 @@ from api.client.endpoint import Access
 from api.client.http import Client
 from cluster.errors import Refused
 from tests.api.cli.served import commands
+from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, error, scripted
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import SECRET, running_cluster
@@ -132,3 +133,11 @@ def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(m
         with Client(Access(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)) as client:
             client.send_json("POST", "/users", {})
         assert (script.seen[1].header("Authorization"), script.seen[1].body) == ("Bearer AK:SK", b"{}")
+
+
+def test_an_earlier_release_gets_the_secret_over_tls(tmp_path):
+    context, authority = plain_certificates(tmp_path)
+    with scripted(EARLIER_RELEASE, answering(200), tls=context) as script:
+        with Client(Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(authority))) as client:
+            client.send_json("POST", "/users", {})
+        assert (script.seen[0].signed_with, script.seen[1].header("Authorization")) == ("AK:SK", "Bearer AK:SK")
