@@ -81,7 +81,7 @@ function Frame({ session, onSignOut }) {
 
   const isOffered = useIamOffers(session, {
     ...(may(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
-    ...(!session.role && !session.dn && { keys: "ListAccessKeys" }),
+    ...(!session.role && !session.dn && !session.issuer && { keys: "ListAccessKeys" }),
   });
   const shown = Object.entries(PAGES).filter(([name, { icon, needs }]) => icon && isOffered(name) && (!needs || may(session, needs)));
   const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
