@@ -80,6 +80,7 @@ from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.status.host_checks import SurveyedHost
+from api.operator.status.logs import logs_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.trace import trace_blueprint
 from api.operator.users import users_blueprint
@@ -282,7 +283,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
     data.nodes.workers.limited = places.rates.reached
     port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED, places=places)
-    checks = Health(config, data.nodes, process, SurveyedHost(config, status))
+    checks = Health(config, meta, data.nodes, process, SurveyedHost(config, status))
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
         **vars(data),
@@ -310,7 +311,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status, key_problems = parts.status, parts.key_problems
-    events, traffic = History(status.read), Traffic(parts.counters, nodes)
+    events, traffic = History(status.sample), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
@@ -325,6 +326,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         maintenance_blueprint(config, meta, nodes, status.read),
+        logs_blueprint(status.survey),
         metrics_blueprint(metrics),
         openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),

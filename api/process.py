@@ -17,10 +17,12 @@ from api.access.principal import Principal
 from api.admission.rates import BURST_S
 from api.app import Apps, compose
 from api.data.relay import Topic
+from api.data.worker_reports import publish_workers
 from api.host_sync.follower import HostSync
 from api.host_sync.restarts import is_outdated, wait_until_outdated
 from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from api.host_sync.turns import STEADY_S, wait_for_turn
+from api.operator.status.hosts import joining_address
 from api.server.certificates import Certificate
 from api.server.kept_ports import keep_ports, restart_if_kept, was_restarted
 from api.server.lifetime import await_signal, begin_shutdown
@@ -121,7 +123,8 @@ async def run_api(
 ) -> RoleExit:
     """Serve on both ports until `stopping` or new settings, then complete open requests."""
     apps = compose(config, node.name, me, credentials, cluster_key)
-    code, workers = RoleExit.DONE, apps.nodes.workers
+    code, workers, parent = RoleExit.DONE, apps.nodes.workers, os.getppid()
+    workers.joining = joining_address(config)
     workers.phase, workers.started_s = "starting", time.time()
     graceful_s = _GRACEFUL_SHARE * config.timings.shutdown_s
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
@@ -147,6 +150,10 @@ async def run_api(
         services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, workers)
         for sampler in (apps.traffic, apps.events):
             services.start_soon(sampler.run)
+        if config.alerts.webhook:
+            from api.alerts.announcer import announce  # a cluster without a webhook saves its memory
+
+            services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
         services.start_soon(
             apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight, lambda: apps.meta.patience_s
         )
@@ -170,6 +177,9 @@ async def run_api(
             notify_ready()
             services.start_soon(_note_healthy, apps)
             services.start_soon(restart)
+            await stopping.wait()
+            if code == RoleExit.DONE and os.getppid() == parent:  # otherwise the supervisor has crashed
+                await publish_workers(apps.nodes, is_last=True)
         services.cancel_scope.cancel()
     return code
 

@@ -6,10 +6,15 @@ hears, and the status of the cluster combines the reports of all daemons. A daem
 reports of its workers.
 """
 
+import math
+
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import PollerReport, WorkerReport
 from cluster.config import ChunkdConfig, Config
 from cluster.rpc.server import Peer
+
+LAST_REPORT_S = 60.0
+"""How long the last report of a process that has gone is passed on (chosen). It may have the alerts just sent."""
 
 
 class Pollers:
@@ -21,19 +26,29 @@ class Pollers:
         self._folders |= {member.name: str(config.path(member.directory)) for member in config.member}
         self._polled_at: dict[Peer, float] = {}
         self._workers: dict[Peer, tuple[float, bytes]] = {}
+        self._gone: dict[str, tuple[float, bytes]] = {}
+        self._stopped: dict[str, Peer] = {}
         self._first_poll_at: float | None = None
 
     def note_connection(self, peer: Peer, is_open: bool) -> None:
-        """Forget a process as soon as its connection closes."""
+        """A process has gone as soon as its connection closes."""
         if not is_open:
             self._polled_at.pop(peer, None)
-            self._workers.pop(peer, None)
+            if last := self._workers.pop(peer, None):
+                self._gone[peer.name] = last
 
     def worker_reports(self, now: float) -> list[WorkerReport]:
-        return [WorkerReport(peer.name, now - at, workers) for peer, (at, workers) in self._workers.items()]
+        """The report of a process that has gone has an infinite age."""
+        self._gone = {name: last for name, last in self._gone.items() if now - last[0] < LAST_REPORT_S}
+        gone = [WorkerReport(name, math.inf, workers) for name, (_, workers) in self._gone.items()]
+        return gone + [WorkerReport(peer.name, now - at, workers) for peer, (at, workers) in self._workers.items()]
 
-    def note_poll(self, peer: Peer, now: float, workers: bytes = b"") -> PollerReport:
+    def note_poll(self, peer: Peer, now: float, workers: bytes = b"", *, is_last: bool = False) -> PollerReport:
         """Record a poll, and return the report for its response."""
+        if is_last:
+            self._stopped[peer.name] = peer
+        elif self._stopped.get(peer.name, peer) is not peer:
+            del self._stopped[peer.name]
         if workers:
             self._workers[peer] = now, workers
         if self._first_poll_at is None:
@@ -45,4 +60,5 @@ class Pollers:
             heard=tuple({other.name for other in self._polled_at}),
             is_complete=now - self._first_poll_at >= DOWN_S,
             folders=self._folders,
+            stopped=tuple(self._stopped),
         )

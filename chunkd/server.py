@@ -25,19 +25,17 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import doze, tick
+from cluster.idle import tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
+from cluster.rpc.logs import send_logs
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Request, Service
 from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
-"""Interval of the check that the disk is still mounted."""
-
-MOUNT_S = 2.0
-"""Interval of the check whether the file system takes writes, unless the process is idle (chosen)."""
+"""Interval of the check that the disk is still mounted, and takes writes."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
@@ -92,6 +90,7 @@ class ChunkServer:
             Method.NOTE_SHORT: self._note_short,
             Method.NEXT_SHORT: self._next_short,
             Method.HOST_KEYS: lambda _request: report_host_keys(self._config),
+            Method.LOGS: lambda request: send_logs(self._config, request.body),
             Method.PUT_SMALL: self._transfers.put_small,
         }
         service = traced(
@@ -119,7 +118,6 @@ class ChunkServer:
                 nursery.start_soon(self._upkeep.run)
                 nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._watch_disk)
-                nursery.start_soon(self._watch_mount)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             self._background.close()
@@ -242,9 +240,11 @@ class ChunkServer:
 
     async def _status(self, request: Request) -> bytes:
         body = decode(request, messages.StatusRequest)
-        pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers)
+        pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers, is_last=body.is_last)
         store = self._store
         (state, reason, total, free), is_low = await self._threads.read(lambda: (store.state(), store.is_nearly_full()))
+        if state == "ok" and (waited_s := self._threads.client_wait_s) > self._config.timings.transfer_idle_s:
+            state, reason = "read_only", f"its drive is frozen or hangs: a write has waited for {waited_s:.0f} s"
         loading = self._store.is_loading  # read before the figures, which are complete only afterwards
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
@@ -277,6 +277,7 @@ class ChunkServer:
                 packs=self._store.compaction.usage(),
                 loading=loading,
                 is_traced=self._relay.has(messages.TRACE_TOPIC, trio.current_time()),
+                drive_s=store.syncs.usual().drive_s,
             )
         )
 
@@ -291,14 +292,17 @@ class ChunkServer:
     # ---- upkeep
 
     async def _watch_disk(self) -> None:
-        while not await self._threads.read(self._store.is_gone):  # no event reports an unmount
+        """No event reports an unmount, or that a file system has stopped."""
+
+        def is_present() -> bool:
+            if self._store.is_gone():
+                return False
+            self._store.check_mount()
+            return True
+
+        while await self._threads.read(is_present):
             await tick(WATCH_S)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
-
-    async def _watch_mount(self) -> None:
-        while True:
-            await (tick if self._store.health.state == "read_only" else doze)(MOUNT_S)
-            await self._threads.write(self._store.check_mount)
 
 
 def _results(results: list[bool]) -> bytes:

@@ -30,6 +30,13 @@ class Threads:
         self._listings = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
         self._write_began_at = 0.0
+        self.client_writes: list[float] = []
+        """When each running write for a client has begun, the oldest first."""
+
+    @property
+    def client_wait_s(self) -> float:
+        """For how long the oldest write for a client has run."""
+        return time.monotonic() - self.client_writes[0] if self.client_writes else 0.0
 
     @property
     def can_write(self) -> bool:
@@ -62,6 +69,7 @@ class Threads:
 
         def end(result: Outcome[T]) -> None:
             self._writes.release()
+            self.client_writes.remove(began)
             self.budget.remove_client()
             take(result)
 
@@ -70,7 +78,8 @@ class Threads:
         token = trio.lowlevel.current_trio_token()
         trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(end, result))
         self._writes.acquire_nowait()
-        self._write_began_at = time.monotonic()
+        self._write_began_at = began = time.monotonic()
+        self.client_writes.append(began)
         self.budget.add_client()
 
     async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
@@ -94,8 +103,12 @@ class ClientThreads:
             return await self._threads.read(call, *arguments)
 
     async def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
-        with self._threads.budget.client():
-            return await self._threads.write(call, *arguments)
+        self._threads.client_writes.append(began := time.monotonic())
+        try:
+            with self._threads.budget.client():
+                return await self._threads.write(call, *arguments)
+        finally:
+            self._threads.client_writes.remove(began)
 
 
 async def _in_thread[*A, T](free: trio.Semaphore, call: Callable[[*A], T], *arguments: *A) -> T:

@@ -200,6 +200,12 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     reads: bool = False
 
 
+class AlertsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """The URL that gets the problems of the status (`api.alerts`), in the form of the audit log's `webhook`."""
+
+    webhook: str = ""
+
+
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Settings of `GET /metrics`. The token in `token_file` allows reading the metrics and nothing else; the file may
     be missing. `buckets` lists the buckets whose size is reported by name. With `public`, MinIO's paths for metrics
@@ -259,6 +265,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     oidc: tuple[OidcConfig, ...] = ()
     ldap: LdapConfig = LdapConfig()
     audit: AuditConfig = AuditConfig()
+    alerts: AlertsConfig = AlertsConfig()
     outbound: OutboundConfig = OutboundConfig()
     metrics: MetricsConfig = MetricsConfig()
     mirror: MirrorConfig = MirrorConfig()
@@ -400,7 +407,8 @@ def invalid(config: Config) -> str | None:
         or invalid_oidc(config.oidc)
         or config.ldap.invalid()
         or _insecure_sign_in(config)
-        or _invalid_audit(config.audit)
+        or _invalid_webhook("audit", config.audit.webhook)
+        or _invalid_webhook("alerts", config.alerts.webhook)
         or config.outbound.invalid()
     )
     if reason is not None:
@@ -488,11 +496,11 @@ def _is_console_url(url: str) -> bool:
     return _is_http_url(url) and bool(re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w.~%-]+)*/?", url, re.ASCII))
 
 
-def _invalid_audit(section: AuditConfig) -> str | None:
-    if section.webhook and not _is_http_url(section.webhook.rstrip()):
+def _invalid_webhook(section: str, url: str) -> str | None:
+    if url and not _is_http_url(url.rstrip()):
         return (  # without the value, which may have a password
-            "audit.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces, other"
-            " characters than ASCII, and any of /?#[] in the password must be percent-encoded"
+            f"{section}.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces,"
+            " other characters than ASCII, and any of /?#[] in the password must be percent-encoded"
         )
     return None
 

@@ -47,6 +47,13 @@ def held_bytes() -> int:
     return sum(int(facts.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
 
 
+def is_memory_used_up() -> bool:
+    """Whether the limit or the machine leaves little memory for the page cache, which also has the programs."""
+    available = re.search(r"MemAvailable: *(\d+)", _text(_PROCESS.with_name("meminfo")))
+    is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _installed_bytes()
+    return is_machine_full or held_bytes() > 0.75 * (memory_limit() or math.inf)
+
+
 def _statistics(group: Path) -> dict[str, str]:
     words = _words(group, "memory.stat")
     return dict(zip(words[::2], words[1::2], strict=False))

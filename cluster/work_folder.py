@@ -33,7 +33,8 @@ INNER_NAME = ".trilith"
 """The name of a cluster's folder inside a folder of MinIO (`cluster.local.takeover`)."""
 
 FINDINGS_FILE = "folders.json"
-"""In `run`: the supervisor's findings about the folders, as triples of severity, text and the words of a command."""
+"""In `run`: the supervisor's findings about the folders, as lists of severity, text, the words of a command, and the
+nodes of the folder if the supervisor is filling it again."""
 
 UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""

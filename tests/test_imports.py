@@ -78,6 +78,7 @@ api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console
 api.console, api.s3 < api
 api.iam, api.minio_config, api.operator.metrics < api.minio_admin < api
+api.operator.status < api.alerts < api, api.cli
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
 api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs

@@ -17,7 +17,7 @@ Rules:
 """
 
 import random
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -63,6 +63,8 @@ _log = get_logger("nodes")
 _BACKOFF_S = 3.0
 """How long a node comes last after it failed or did not respond (chosen, not measured)."""
 
+_POLLS_TIMED = 10
+
 _CACHED_SHARE = 0.05
 """Cost of a read from the page cache, as a share of one from the disk (chosen)."""
 
@@ -74,7 +76,8 @@ class NodeState:
     `status` is the last status received on the present connection. `unused` is true if the daemon's disk was replaced,
     or is not registered yet. `liveness` and `responded_at` (trio clock) describe the daemon on this disk; they ignore a
     response that reports a failed disk or another disk. `silent` is true if the daemon has not responded at all for
-    `DOWN_S`. `latency_s` is the average time to the first byte of this process's recent reads.
+    `DOWN_S`. `latency_s` is the average time to the first byte of this process's recent reads. `round_trip_s` is the
+    duration of the quickest recent poll, or 0 if that is not known.
     """
 
     name: str
@@ -88,6 +91,7 @@ class NodeState:
     responded_at: float = 0.0
     latency_s: float = 0.0
     silent: bool = False
+    round_trip_s: float = 0.0
 
     @property
     def nearly_full(self) -> bool | None:
@@ -140,6 +144,7 @@ class Nodes:
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
+        self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLLS_TIMED))
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
         self._introduced: dict[bytes, tuple[bytes, int]] = {}  # boot id and feature level
@@ -217,6 +222,7 @@ class Nodes:
                 responded_at=self._detectors[disk_id].responded_at,
                 latency_s=self._latencies[disk_id].first_byte_s(now),
                 silent=self._is_silent(node),
+                round_trip_s=min(self._polls_s[node.name]),
             )
             for disk_id, node in self._nodes.items()
         ]
@@ -400,6 +406,7 @@ class Nodes:
         self._slow.pop(node.disk_id, None)
         self._answered.pop(node.name, None)
         self._answered_at.pop(node.name, None)
+        self._polls_s.pop(node.name, None)
         self._unused.discard(node.name)
         self._check_registered()
         _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
@@ -520,13 +527,15 @@ class Nodes:
 
         The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
         """
-        connection, deadline = node.connections, trio.current_time() + self._timings.connect_s
+        connection, began = node.connections, trio.current_time()
+        deadline = began + self._timings.connect_s
         try:
             status = await node.status(deadline=deadline, workers=self.workers.encode() if self.workers.states else b"")
         except TrilithError as error:
             self.back_off(node)
             return error
         self._answered_at[node.name] = trio.current_time()
+        self._polls_s[node.name].append(trio.current_time() - began)
         before = self._status.get(node.disk_id)
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)

@@ -17,6 +17,7 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
 from cluster.errors import UNDECODABLE, TrilithError
+from cluster.waits import Pressure
 
 ASKED_MAX = 3
 """Daemons that are asked (chosen: each has the reports of all processes that reach it)."""
@@ -40,6 +41,10 @@ class ClusterWorkers:
     removed_disks: dict[str, str] = field(default_factory=dict)  # by chunk daemon, a steward of its host
     lost: LostObjects | None = None  # as `steward` has found
     started_s: dict[str, float] = field(default_factory=dict)  # each on the clock of its process
+    pressures: dict[str, Pressure] = field(default_factory=dict)
+    joining: frozenset[str] = frozenset()  # hosts
+    alerts: dict[str, bytes] = field(default_factory=dict)
+    former_alerts: tuple[bytes, ...] = ()  # of processes that have gone or fallen silent
     unknown_proxies: tuple[str, ...] = ()
 
 
@@ -56,9 +61,12 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
         for node in sorted(nodes.responding(), key=nodes.is_failing)[:ASKED_MAX]:
             nursery.start_soon(ask, node)
     found: dict[str, WorkerStates] = {}
+    former = []
     for report in sorted(reports, key=lambda report: report.age_s):
-        if report.process not in found and report.age_s < age_s_max:
-            with suppress(*UNDECODABLE):
+        with suppress(*UNDECODABLE):
+            if report.age_s >= age_s_max:
+                former.append(_decode(report.workers, now).alerts)
+            elif report.process not in found:
                 found[report.process] = _decode(report.workers, now - report.age_s)
     epoch, steward = max((one.epoch, name) for name, one in found.items())
     # A steward with an older epoch has been replaced, and has not noticed that yet.
@@ -71,15 +79,31 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
     lost = found[steward].lost if epoch else None
     holder, started_s = steward if epoch else None, {name: one.started_s for name, one in found.items()}
     proxies = tuple(sorted({one.unknown_proxy[0] for one in found.values() if one.unknown_proxy}))
-    return ClusterWorkers(by_process, holder, garbage, limited, phases, stalled, removed, lost, started_s, proxies)
+    return ClusterWorkers(
+        by_process,
+        holder,
+        garbage,
+        limited,
+        phases,
+        stalled,
+        removed,
+        lost,
+        started_s,
+        unknown_proxies=proxies,
+        pressures={name: one.pressure for name, one in found.items() if one.pressure},
+        joining=frozenset(one.joining for one in found.values() if one.joining),
+        alerts={name: one.alerts for name, one in found.items() if one.alerts},
+        former_alerts=tuple(filter(None, former)),
+    )
 
 
-async def publish_workers(nodes: Nodes) -> None:
-    """Give the daemons this process's report without waiting for the next poll. Raises nothing."""
+async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
+    """Give the daemons this process's report without waiting for the next poll. `is_last` says that the
+    process is being stopped in order. Raises nothing."""
 
     async def send(node: ChunkClient) -> None:
         with suppress(TrilithError):
-            await node.status(deadline=trio.current_time() + WAIT_S, workers=nodes.workers.encode())
+            await node.status(deadline=trio.current_time() + WAIT_S, workers=nodes.workers.encode(), is_last=is_last)
 
     async with trio.open_nursery() as nursery:
         for node in nodes.responding():

@@ -30,6 +30,7 @@ SUBJECTS: Subjects = {
     b"hosts": (b"/hosts",),
     b"keys": (b"/users", b"/keys"),
     b"kms": (b"/kms",),
+    b"logs": (b"/logs",),
     b"metrics": (b"/metrics",),
     b"notifications": (b"/notifications/",),
     b"openapi.json": (b"/openapi.json",),

@@ -3,9 +3,10 @@
 | `/minio/health/` | 200 if |
 |---|---|
 | `live` | this process runs, and the supervisor has not given up the metadata or all disks |
-| `cluster` | there is a quorum of members, and by their last status enough disks can take a write |
+| `cluster` | a quorum of members takes changes, and by their last status enough disks can take a write |
 | `ready` | the same, and this process has reached the cluster since its start |
 | `cluster/read` | this process reaches a quorum of members and a disk, so it can serve reads and deletes |
+| `status` | the state of the cluster is `ok` |
 | `cluster?maintenance=true` | this host may stop (`api.operator.status.stopping`); otherwise 412 |
 | `cluster/read?caught-up=true` | as `cluster/read`, but the host that has started last must have caught up |
 
@@ -44,6 +45,7 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.endpoints import FAILED_FILE, STARTING_FILE
 from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
+from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
 
 CACHE_S = 1.0
@@ -52,7 +54,7 @@ CACHE_S = 1.0
 PROBE_S = 3.0
 
 CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
-PATHS = (*CHECKS, AUTHORITY_PATH.encode(), PORTS_PATH.encode())
+PATHS = (*CHECKS, b"/minio/health/status", AUTHORITY_PATH.encode(), PORTS_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 _NEEDED = "this host is needed; see `trilith host list`"
@@ -95,6 +97,8 @@ class PortApp(QuartTrio):
 class HostChecks(Protocol):
     """The checks that need a survey of all hosts (`api.operator.status.host_checks`)."""
 
+    async def trouble(self) -> str | None: ...
+
     async def may_stop(self) -> bool: ...
 
     async def catching_up(self) -> str | None: ...
@@ -103,16 +107,18 @@ class HostChecks(Protocol):
 class Health:
     """Decides the health checks. All fail until `STARTING_FILE` is gone."""
 
-    def __init__(self, config: Config, nodes: Nodes, process: Process, host: HostChecks) -> None:
+    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, host: HostChecks) -> None:
         self._starting: Path | None = config.path(config.run) / STARTING_FILE
         self._failed = config.path(config.run) / FAILED_FILE
         self.host = host
+        self._meta = meta
         self._nodes = nodes
         self._process = process
         self._scheme = Replicated(config.copies)
         self._lock = trio.Lock()
         self._read_at = float("-inf")
         self._found: SpaceInfo | str = "not known yet"
+        self._refusal: str | None = None
 
     async def failure(self, check: str) -> str | None:
         """Why a check fails, or None if it passes."""
@@ -125,6 +131,8 @@ class Health:
             return None
         if reason := closed_port(self._nodes.workers, "object"):
             return f"the port for other machines is closed ({reason.partition(':')[0]})"
+        if check == "status":
+            return await self.host.trouble()
         if check == "ready" and not self._process.bucket_made.is_set():
             return "this process has not reached a quorum since its start"
         found = await self._space()
@@ -132,8 +140,15 @@ class Health:
             return found
         if check == "read":
             return None if self._nodes.up() else "this process reaches no disk"
-        too_few = self._nodes.too_few(found, self._scheme)
-        return None if too_few is None else f"{too_few.message} ({too_few.code})"
+        return await self._write_failure(found)
+
+    async def _write_failure(self, space: SpaceInfo) -> str | None:
+        if too_few := self._nodes.too_few(space, self._scheme):
+            return f"{too_few.message} ({too_few.code})"
+        async with self._lock:
+            if self._refusal is None:
+                self._refusal = await self._meta.leader_refusal()
+            return f"the metadata takes no writes ({self._refusal})" if self._refusal else None
 
     async def _space(self) -> SpaceInfo | str:
         """The disks in the metadata, or why the metadata is unavailable."""
@@ -143,7 +158,7 @@ class Health:
                     self._found = await self._nodes.space.read(since=now, deadline=now + PROBE_S)
                 except TrilithError as error:
                     self._found = f"no quorum of members ({error.code})"
-                self._read_at = trio.current_time()
+                self._read_at, self._refusal = trio.current_time(), None
             return self._found
 
 
@@ -152,7 +167,7 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
     tls = config.path(config.identity.tls)
     blueprint, log = Blueprint("health", __name__), RequestLog()
 
-    @blueprint.get("/minio/health/<any(live, ready, cluster):check>")
+    @blueprint.get("/minio/health/<any(live, ready, cluster, status):check>")
     @blueprint.get("/minio/health/cluster/<any(read):check>")
     async def probe(check: str) -> Response:
         request_id, began, found = next(ids), trio.current_time(), messages.Response(200)

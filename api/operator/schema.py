@@ -27,6 +27,7 @@ class Finding(msgspec.Struct, frozen=True):
     `host` and `folder` are those of the node at fault, or else of the responding process; empty means unknown, or the
     only host. `command` runs on that host. It mends the fault, or examines one whose cause is outside the cluster.
     `since` is the start, if the cluster has stored it. The responding process has `seen` it from that time on.
+    A `passing` problem is expected to end without an operator, as after the orderly stop of a host.
     """
 
     severity: Severity
@@ -37,6 +38,7 @@ class Finding(msgspec.Struct, frozen=True):
     since: str | None = None
     seen: str | None = None
     command: str = ""
+    passing: bool = False
 
     @property
     def is_problem(self) -> bool:
@@ -92,6 +94,11 @@ class MemberFacts(msgspec.Struct):
     database_bytes: int = 0
     map_bytes: int = 0
 
+    @property
+    def drive_fault(self) -> str:
+        """Why its drive takes no writes, unless it is only full."""
+        return self.shortage if self.refusal in ("DriveReadOnly", "DriveHangs") else ""
+
 
 class ChunkdFacts(msgspec.Struct):
     """The state of a chunk daemon and its disk.
@@ -140,6 +147,11 @@ class ChunkdFacts(msgspec.Struct):
     loading: bool = False
     folder: str = ""
     drive: str = ""
+
+    @property
+    def drive_fault(self) -> str:
+        """Why its drive takes no writes, unless it is only full."""
+        return (self.reason or self.state) if self.state in ("failed", "read_only") else ""
 
 
 class ApiFacts(msgspec.Struct):
@@ -451,6 +463,16 @@ class BackupFacts(msgspec.Struct):
     damaged_runs: int = 0
 
 
+class GrowthFacts(msgspec.Struct):
+    """The growth of the used space of all drives in the last `measured_s`, and the time until they are full at that
+    rate, unless that is unknown or years away. `buckets` has the bytes a day of the buckets that grow fastest."""
+
+    measured_s: int
+    bytes_per_day: int
+    full_in_s: int | None
+    buckets: dict[str, int]
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -515,6 +537,7 @@ class StatusFacts(msgspec.Struct):
     paused: bool | None = None
     backlogs: list[BacklogFacts] = []
     lost_objects: LostObjectsFacts | None = None
+    growth: GrowthFacts | None = None
 
     @property
     def own_host(self) -> HostFacts | None:

@@ -5,6 +5,8 @@ from typing import Literal
 import msgspec
 import trio
 
+from cluster.waits import Pressure
+
 FAILING_S = 10.0
 """A worker is failing once its errors in a row span this time (chosen: longer than an election or a restart)."""
 
@@ -89,6 +91,11 @@ class WorkerStates(msgspec.Struct, array_like=True):
     lost: LostObjects | None = None
     started_s: float = 0.0
     """When an API process has started, as Unix time on its own clock."""
+    pressure: Pressure | None = None
+    joining: str = ""
+    """The address of an API process's host, while that host joins the cluster."""
+    alerts: bytes = b""
+    """An encoded `api.alerts.ledger.Published`, if this process sends alerts."""
     unknown_proxy: tuple[str, float] | None = None
     """The last private address that has forwarded a request without being a trusted proxy, and the time."""
 

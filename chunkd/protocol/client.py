@@ -598,10 +598,14 @@ class ChunkClient:
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline, "", 1)
         return page.ids, page.more
 
-    async def status(self, *, deadline: float, trace_id: str = "", workers: bytes = b"") -> NodeStatus:
+    async def status(
+        self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False
+    ) -> NodeStatus:
         """State of the daemon and its disk. This regular call also closes the connections that no transfer needs."""
         self._pool.close_unused()
-        return await self._call(Method.STATUS, messages.StatusRequest(workers), NodeStatus, deadline, trace_id, 1)
+        return await self._call(
+            Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline, trace_id, 1
+        )
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
         """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""
@@ -610,6 +614,10 @@ class ChunkClient:
     async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
         """Exchange messages with other processes. An earlier release refuses (NoSuchMethod)."""
         return await self._call(Method.RELAY, request, messages.RelayPage, deadline, "", 1)
+
+    async def logs(self, wanted: bytes, *, deadline: float) -> bytes:
+        """As `cluster.rpc.logs.send_logs`, on the daemon's host. An earlier release refuses (NoSuchMethod)."""
+        return await self._channel.call(Method.LOGS, wanted, deadline=deadline)
 
     # ---- frames
 

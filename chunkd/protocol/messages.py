@@ -95,6 +95,7 @@ class Method(IntEnum):
     GET_MANY = 25
     RELAY = 26
     UNDELETE = 27
+    LOGS = 40
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -327,9 +328,11 @@ class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read the status. `workers` is the caller's report of its background work, which the daemon only passes on."""
+    """Read the status. `workers` is the caller's report of its background work, which the daemon only passes on.
+    `is_last`: the caller is being stopped in order."""
 
     workers: bytes = b""
+    is_last: bool = False
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
@@ -378,13 +381,15 @@ class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):
 class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     """The API processes and stewards in a daemon's configuration, and the names of all processes that poll the daemon.
     `is_complete`: the daemon has run for so long that every running process must have polled it. `folders` has the
-    folders of the daemon and of the members by name, and the cluster's folder on this host under the empty name."""
+    folders of the daemon and of the members by name, and the cluster's folder on this host under the empty name.
+    The `stopped` processes have ended in order, and have not returned."""
 
     apis: tuple[str, ...] = ()
     stewards: tuple[str, ...] = ()
     heard: tuple[str, ...] = ()
     is_complete: bool = False
     folders: dict[str, str] = {}
+    stopped: tuple[str, ...] = ()
 
 
 class VerifierStatus(msgspec.Struct):
@@ -454,3 +459,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """Whether its relay has a message in `TRACE_TOPIC`. None: its release has no relay."""
     capacity: int | None = None
     """The capacity in bytes, or 0 for the whole drive. None: its release does not report that."""
+    drive_s: float = 0.0
+    """What its drive needs for a sync (`cluster.waits.UsualSync`); 0: not known."""

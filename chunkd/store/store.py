@@ -49,6 +49,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import is_kept
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
+from cluster.waits import SyncTimes, TimedDisk
 
 OPENED_MAX = 4096
 """Number of recently opened chunks that are remembered."""
@@ -86,7 +87,8 @@ class Store:
 
         Raises Refused (NoDisk, WrongDisk, BadFormat, DiskInUse), or OSError if the disk cannot be read.
         """
-        self._disk = disk or Disk()
+        self.syncs = SyncTimes()
+        self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
         self._limits = limits
         self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)

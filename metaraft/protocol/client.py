@@ -380,6 +380,10 @@ class MetaClient:
                 self.leads(status.slot)
         return sorted(statuses, key=lambda status: status.slot)
 
+    async def leader_refusal(self) -> str:
+        """The code with which the known leader refuses new data; empty if it takes some, or does not respond."""
+        return next((one.refusal for one in await self._statuses([self.leader or 0]) if one.role == "leader"), "")
+
     async def _statuses(self, slots: Iterable[int], timeout_s: float = math.inf) -> list[MemberStatus]:
         """The status of these members, in the order of their responses. Members that miss the timeout are left out."""
         found: dict[int, MemberStatus] = {}

@@ -54,7 +54,7 @@ class Method(enum.IntEnum):
 
     Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
     SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may not call COMMIT,
-    READ, READ_AT, INDEX, DIRECT, NOTICE, FIND and HOST_KEYS.
+    READ, READ_AT, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
@@ -85,6 +85,7 @@ class Method(enum.IntEnum):
     SCRUB_MIRROR = 22
     DIRECT = 23  # callers of 17 would use the lock file beside the database
     READ_AT = 30
+    LOGS = 40
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]
@@ -378,6 +379,9 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     map_bytes: int = 0
     """The LMDB map that the process has; 0 from an earlier release."""
     log_end: LogEnd | None = None
+    processor_s: float = 0.0
+    drive_s: float = 0.0
+    """The parts of `sync_s` (`cluster.waits.UsualSync`); 0 from an earlier release."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -26,6 +26,7 @@ from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
+from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Reply, Request, Service
 from cluster.tasks import in_thread
 from cluster.tracing.spans import open_exporter, traced
@@ -229,6 +230,7 @@ class Member:
                     Method.STATUS: self._status,
                     Method.SCRUB_MIRROR: self._scrub_mirror,
                     Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
+                    Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
                     Method.SNAPSHOT_OFFER: snapshots.offer,
                     Method.SNAPSHOT_READ: snapshots.read,
                     Method.SNAPSHOT_DONE: snapshots.done,
@@ -538,7 +540,7 @@ class Member:
         await trio.lowlevel.checkpoint()
         status, reports, own = self.ready_loop.status, self._reports, self._own_report()
         refusal = _lasting(reports.refusal) if self.ready_loop.leads else reports.lack_of(self._node.slot, own)
-        stall = self._stall(STALLED_S)
+        stall, sync = self._stall(STALLED_S), self.ready_loop.usual_sync
         refusal = stall or refusal
         facts, by_log = self.store.facts(), CatchUp("log", self._backlog) if own.is_behind else None
         return encode(
@@ -571,7 +573,9 @@ class Member:
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
                 membership_index=self.store.membership.index,
-                sync_s=self.ready_loop.usual_sync_s,
+                sync_s=sync.whole_s,
+                processor_s=sync.processor_s,
+                drive_s=sync.drive_s,
                 mirror=self.mirror.status(),
                 shortage=stall.message if stall else self._shortage(own),
                 catch_up=self._fetcher.progress(self._backlog) or by_log,

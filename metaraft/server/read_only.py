@@ -24,6 +24,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavaila
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle
 from cluster.rpc.listening import serve_node
+from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tasks import in_thread
 from cluster.volumes import volume_of
@@ -127,7 +128,10 @@ class ReadOnlyMember:
         config = self._config
         service = Service(
             SERVICE,
-            handlers={Method.HOST_KEYS: partial(send_host_keys, config, self._callers)},
+            handlers={
+                Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
+                Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
+            },
             inline={
                 Method.STATUS: lambda _request, reply: reply.ok(encode(self._status())),
                 Method.MEMBERS: self._members,

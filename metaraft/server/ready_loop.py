@@ -29,6 +29,7 @@ from cluster.idle import is_idle, note_activity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
+from cluster.waits import UsualSync
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
@@ -185,9 +186,9 @@ class ReadyLoop:
     # ---- slow syncs
 
     @property
-    def usual_sync_s(self) -> float:
+    def usual_sync(self) -> UsualSync:
         """How long this member's disk usually takes, for the journal or for the database."""
-        return max(self._latency.median_s, self.applier.latency.median_s)
+        return max(self._latency.times.usual(), self.applier.latency.times.usual())
 
     @property
     def slow_sync_s(self) -> float:

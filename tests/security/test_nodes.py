@@ -193,6 +193,7 @@ async def test_s03_a_name_that_is_no_hash_is_refused_by_each_method_before_a_fil
         Method.PRESENT,
         Method.SET_CAPACITY,
         Method.HOST_KEYS,
+        Method.LOGS,
         Method.RELAY,
         Method.WORKER_REPORTS,
     }

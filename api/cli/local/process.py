@@ -14,7 +14,7 @@ from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
 from cluster import identity
-from cluster.config import CHUNK_DAEMON, Config, address, role_of
+from cluster.config import CHUNK_DAEMON, MEMBER, Config, address, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_error
@@ -73,7 +73,8 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 @dir_option("the cluster")
 def start(name: str, directory: str | None) -> None:
     """Start the process NAME of this host, after `trilith process stop` or a repair."""
-    _start(_config_with(name, directory), name)
+    _start(config := _config_with(name, directory), name)
+    _check_drive(config, name)
     click.echo(f"{name} runs")
 
 
@@ -86,6 +87,7 @@ def restart(name: str, force: bool, directory: str | None) -> None:
     config = _config_with(name, directory)
     _stop(config, name, force=force)
     _start(config, name)
+    _check_drive(config, name)
     click.echo(f"{name} runs again")
 
 
@@ -142,6 +144,24 @@ def _start(config: Config, name: str) -> None:
         raise Unavailable("NotReady", f"{name} is not ready after {_START_S:.0f} s: {last_error(log) or f'see {log}'}")
 
 
+def _check_drive(config: Config, name: str) -> None:
+    """Raises Unavailable (DiskFailed) if the status shows that the node runs on a drive that takes no writes."""
+
+    def has_reported() -> bool:
+        try:
+            facts = _status(config)
+        except TrilithError:
+            return True
+        nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
+        if fault := next((one.drive_fault for one in nodes if one.name == name), ""):
+            raise Unavailable("DiskFailed", f"{name} runs, but a start does not mend its drive: {fault}")
+        is_starting = any((one.name, one.state) == (name, "starting") for one in facts.chunkds)
+        return all(one.up for one in nodes if one.name == name) and not is_starting
+
+    if role_of(config.role(name)) in (CHUNK_DAEMON, MEMBER):
+        wait_until(has_reported, _SETTLE_S, pause_s=0.25)
+
+
 def _not_supervised(config: Config) -> Unavailable:
     return Unavailable(
         "NotRunning", f"no supervisor runs in {config.base}; `trilith up {config.base}` starts all nodes"
@@ -152,13 +172,13 @@ def _file(config: Config, name: str, suffix: str) -> Path:
     return config.path(config.run) / f"{name}{suffix}"
 
 
-def wait_until(condition: Callable[[], bool], patience_s: float) -> bool:
+def wait_until(condition: Callable[[], bool], patience_s: float, pause_s: float = _POLL_S) -> bool:
     """Poll the condition. Returns whether it was met in time."""
     deadline = time.monotonic() + patience_s
     while not condition():
         if time.monotonic() > deadline:
             return False
-        time.sleep(_POLL_S)
+        time.sleep(pause_s)
     return True
 
 

@@ -18,7 +18,16 @@ from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
 from api.client.progress import shown
-from api.operator.schema import BacklogFacts, ChunkdFacts, Finding, MemberFacts, RepairFacts, StatusFacts, WorkerFacts
+from api.operator.schema import (
+    BacklogFacts,
+    ChunkdFacts,
+    Finding,
+    GrowthFacts,
+    MemberFacts,
+    RepairFacts,
+    StatusFacts,
+    WorkerFacts,
+)
 from cluster.config import FILE_NAME, Address, ChunkdConfig, Config, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
@@ -164,8 +173,11 @@ def _finding(finding: Finding) -> Iterator[str]:
 
 
 def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
-    """How many nodes are up, and a line for each one that is not simply working."""
-    ups = {"member": [one.up for one in facts.members], "disk": [one.up for one in facts.chunkds]}
+    """How many nodes are up on a working drive, and a line for each one that is not simply working."""
+    ups = {
+        "member": [one.up and not one.drive_fault for one in facts.members],
+        "disk": [one.up and not one.drive_fault and one.state != "new_disk" for one in facts.chunkds],
+    }
     yield "up: " + ", ".join(f"{sum(up)} of {plural(len(up), kind)}" for kind, up in ups.items())
     nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
     is_spread = len({node.host for node in nodes} - {""}) > 1
@@ -211,6 +223,8 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
         if one.usable_bytes is not None:
             space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
             yield f"usable: about {human_bytes(one.usable_bytes)} for new objects coded {one.k}+{one.m}, {space}"
+    if facts.growth is not None:
+        yield from _growth(facts.growth)
     if len(facts.classes) > 1:
         yield from class_table(facts.classes)
     if facts.protection is not None:
@@ -218,6 +232,13 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
         holds = facts.state == "ok" or (is_whole and not facts.crowded)
         yield "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
+
+
+def _growth(growth: GrowthFacts) -> Iterator[str]:
+    rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none"
+    full = f"; full in about {human_seconds(growth.full_in_s)}" if growth.full_in_s else ""
+    yield f"growth: {rate} in the last {human_seconds(growth.measured_s)}{full}"
+    yield from (f"  {shown(name)}: {human_bytes(size)} of objects a day" for name, size in growth.buckets.items())
 
 
 def needed_hosts(facts: StatusFacts) -> Iterator[str]:

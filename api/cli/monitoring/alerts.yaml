@@ -282,7 +282,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the limit of open files, and restart it."
-          runbook_url: docs/monitoring.md#alerts
+          runbook_url: docs/monitoring.md#alert-rules
       - alert: TrilithCertificateExpires
         expr: min without (instance) (trilith_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}

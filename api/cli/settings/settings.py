@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import click
 import msgspec
@@ -42,6 +43,8 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
     shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
     for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
         shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
+    if url := shown.get("alerts.webhook"):  # a chat tool has its secret in the path
+        shown["alerts.webhook"] = f"{urlsplit(url).scheme}://{urlsplit(url).netloc.rpartition('@')[2]}/[hidden]"
     if shown.get("ldap.bind_password"):
         shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
     for issuer in shown.get("oidc", ()):

@@ -7,6 +7,7 @@ import { useCheck } from "./pages/cluster/check.js";
 import { Cluster } from "./pages/cluster/cluster.js";
 import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
+import { Logs } from "./pages/cluster/logs.js";
 import { Objects } from "./pages/objects/objects.js";
 import { Search } from "./pages/objects/search.js";
 import { Overview } from "./pages/cluster/overview.js";
@@ -48,6 +49,7 @@ const PAGES = {
   cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
   backup: { title: "Backup", view: Saved, needs: "RestoreObjects" },
   requests: { title: "Requests", icon: "search", view: Trace, needs: "TraceRequests" },
+  logs: { title: "Logs", icon: "file", view: Logs, needs: "TraceRequests" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },

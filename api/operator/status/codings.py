@@ -27,7 +27,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the stripes at risk, and the codings that the disks cannot carry."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "coded chunk")
-        report.add("degraded", f"{chunks} would not survive the loss of a further zone", *repair_command(survey))
+        report.add(
+            "degraded", f"{chunks} would not survive the loss of a further zone", *repair_command(survey), passing=True
+        )
     survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
     for scheme, names in (await read_codings(survey)).items():

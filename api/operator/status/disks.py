@@ -1,6 +1,7 @@
 """The chunk daemons and their disks in the status, and whether they are enough for a write."""
 
 import os
+from functools import partial
 
 import trio
 
@@ -9,7 +10,7 @@ from api.data.nodes import Nodes, NodeState
 from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, Severity
-from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
+from api.operator.status.hosts import tcp_host
 from api.operator.status.report import Memory, Report, Survey
 from api.operator.status.scrub import report_scrub, scrub_backlog
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
@@ -67,13 +68,10 @@ def read(survey: Survey, report: Report) -> None:
             "`trilith host add`. If it is lost, remove it"
         )
         report.add("degraded", text, "disk", "remove", name)
-    covered = nodes_of_down_hosts(facts).union(awaited)
+    covered = survey.covered.union(awaited)
     for disk in disks:
         if disk.state != "ok" and disk.name not in covered:
-            elsewhere = "; its replicas are made on other disks" if disk.absent else ""
-            text = f"{disk.name} is {disk.state.replace('_', ' ')}{disk.reason and ': '}{disk.reason}{elsewhere}"
-            advice, words = _remedy(disk, is_only=len(disks) == 1)
-            report.add("degraded", text + advice, *words, host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
+            _report_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
         if disk.loading and report.is_failing("loading", disk.name, age_s=0):
             report.add("advice", f"{disk.name} is still listing its chunks", host=disk.host, node=disk.name)
     for name, steward in sorted(survey.workers.removed_disks.items()):
@@ -92,16 +90,42 @@ def read(survey: Survey, report: Report) -> None:
     report_scrub(survey, report)
 
 
-def _remedy(disk: ChunkdFacts, *, is_only: bool) -> tuple[str, tuple[str, ...]]:
-    """The advice after a disk's finding, and its command. Nothing could fill a replacement of the only disk."""
-    replace = "disk", "replace", disk.name
-    if disk.state == "failed" or (disk.state == "down" and disk.reason):
-        mend = "Mount the drive again" if disk.state == "down" else "Stop the daemon, then check and remount the drive"
-        return (f". {mend}. If it is lost, restore a backup", ()) if is_only else (f". {mend}, or replace it", replace)
-    if disk.state == "read_only":
-        return ". It takes writes again once its drive does; `dmesg` shows whether an error has caused this", ()
-    commands = {"down": ("process", "restart", disk.name), "new_disk": replace, "full": ("disk", "add", "NEW_FOLDER")}
-    return "", commands.get(disk.state, ())
+def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_fail: bool) -> None:
+    name, add = disk.name, partial(report.add, "degraded", host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
+    details = (disk.reason and f": {disk.reason}") + "; its replicas are made on other disks" * disk.absent
+    is_only = len(survey.facts.chunkds) == 1  # nothing could fill its replacement
+    force = ["--force"] * writes_fail  # the commands otherwise refuse, because too few disks would be left
+    match disk.state:
+        case "failed" if is_only or _has_failed_member(survey, disk):
+            if_lost = "restore a backup" if is_only else "mount an empty one"
+            mend = "Stop Trilith on its host, check and remount the drive, and start Trilith again"
+            add(f"{name} is failed{details}. {mend}. If it is lost, {if_lost}")
+        case "failed":
+            mend = "Stop the daemon, then check and remount the drive, or mount an empty one"
+            add(
+                f"{name} is failed{details}. {mend}; the status then has the next step", "process", "stop", name, *force
+            )
+        case "down" if disk.reason and is_only:
+            add(f"{name} is down{details}. Mount the drive again. If it is lost, restore a backup")
+        case "down" if disk.reason:
+            add(f"{name} is down{details}. Mount the drive again, or replace it", "disk", "replace", name)
+        case "down":
+            add(f"{name} is down{details}", "process", "restart", name, *force, passing=disk.host in survey.restarting)
+        case "read_only":
+            hint = "It takes writes again once its drive does; `dmesg` shows whether an error has caused this"
+            add(f"{name} is read only{details}. {hint}")
+        case "new_disk":
+            add(f"{name} is new disk{details}", "disk", "replace", name)
+        case "full":
+            add(f"{name} is full{details}", "disk", "add", "NEW_FOLDER")
+        case state:
+            add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
+
+
+def _has_failed_member(survey: Survey, disk: ChunkdFacts) -> bool:
+    """Whether a member keeps the disk's drive from being unmounted."""
+    drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
+    return any(one.refusal == "DriveReadOnly" and one.drive in drives for one in survey.members)
 
 
 async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memory) -> None:

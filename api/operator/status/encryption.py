@@ -49,7 +49,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
     if (due := sum(one.outdated for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
-        report.add("degraded", f"rewrapping does not advance, with {plural(due, 'object')} left", "kms", "list")
+        report.add_stalled(f"rewrapping does not advance, with {plural(due, 'object')} left")
     _report_vault(states, report)
     _report_notes(facts, report)
     report.measure(_ENCRYPTION, [facts])

@@ -10,9 +10,17 @@ from cluster.errors import UNDECODABLE
 from cluster.work_folder import FINDINGS_FILE
 
 
+class _Found(msgspec.Struct, array_like=True):
+    severity: Severity
+    text: str
+    words: list[str]
+    refilled: list[str] = []
+
+
 def read(survey: Survey, report: Report) -> None:
     """Report the folders that do not work, and the files that were mended."""
     with suppress(OSError, *UNDECODABLE):
         data = (survey.config.place(survey.config.run) / FINDINGS_FILE).read_bytes()
-        for severity, text, words in msgspec.json.decode(data, type=list[tuple[Severity, str, list[str]]]):
-            report.add(severity, text, *words)
+        for one in msgspec.json.decode(data, type=list[_Found]):
+            report.add(one.severity, one.text, *one.words)
+            survey.covered.update(one.refilled)

@@ -22,6 +22,7 @@ from api.http.counters import Row
 from api.kms.problems import KeyProblems
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE
+from api.operator.growth import Growth
 from api.operator.process import Process
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
@@ -56,14 +57,17 @@ from api.operator.status import (
     rewrites,
     services,
     slices,
+    speed,
     stopping,
     takeover,
     workers,
 )
+from api.operator.status.growth import report_growth
 from api.operator.status.report import Memory, Report, Survey, Table
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.text import plural
+from cluster.waits import PressureGauge
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 
@@ -78,9 +82,10 @@ OF_NODES = {
     "workers": workers.read,
     "garbage": garbage.read,
     "certificates": certificates.read,
+    "speed": speed.read,
     "proxies": proxies.read,
 }
-"""The subjects that need no quorum."""
+"""The subjects that need no quorum. The first two name the nodes that the others leave out."""
 
 OF_METADATA = {
     "replicas": replicas.read,
@@ -157,21 +162,35 @@ class Status:
         self._keys = keys
         self._account = account
         self._memory = Memory()
+        self._pressure = PressureGauge()
+        self._growth = Growth(config, process.name, MetaCalls(meta, config.timings))
         self._seen: dict[str, dict[Hashable, float]] = {}
 
     async def read(self) -> StatusFacts:
         """The state of the cluster."""
         return (await self.measure())[0]
 
+    async def sample(self) -> StatusFacts:
+        """As `read`, for the periodic reading of this process. It also measures pressure and growth."""
+        self._nodes.workers.pressure = self._pressure.read()
+        await self._growth.maybe_sample(facts := await self.read())
+        return facts
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether any reading has found that the cluster lacks nothing after the start of this host."""
+        return self._memory.has_caught_up
+
     async def measure(self) -> tuple[StatusFacts, list[Table]]:
         """The state of the cluster, and its metrics. A subject that is unknown has none."""
-        survey = await self._survey()
+        survey = await self.survey()
         reports = {name: Report(name, survey, self._seen.get(name)) for name in ("status", *SUBJECTS)}
         causes = await _read_subjects(survey, reports)
         facts, whole = survey.facts, reports["status"]
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
             host.needed = "" if host.state == "down" else stopping.why_needed(survey, host)
+        report_growth(self._growth, facts, reports["disks"])
         for cause, names in grouped(facts.unknown, causes.__getitem__).items():
             whole.add("unknown", f"not known: {', '.join(names)} ({cause})")
         known = {name: report for name, report in reports.items() if name not in causes}
@@ -185,15 +204,17 @@ class Status:
 
     async def survey_for_stop(self) -> Survey:
         """A reading with only the subjects that `api.operator.status.stopping` needs."""
-        survey = await self._survey()
+        survey = await self.survey()
         reports = {name: Report(name, survey, None) for name in SUBJECTS}
         survey.facts.unknown = [*await _read_subjects(survey, reports, stopping.SUBJECTS)]
         return survey
 
-    async def _survey(self) -> Survey:
+    async def survey(self) -> Survey:
+        """What the nodes report, without any subject."""
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load, config)
         address = await hosts.own_address(config, memory)
+        nodes.workers.joining = nodes.workers.joining and hosts.joining_address(config)
         await nodes.polls.poll_all()
         reported, statuses = await read_workers(nodes), await meta.status()
         memory.drives |= {one.slot: one.drive for one in statuses if one.role != "unreachable"}
@@ -252,6 +273,9 @@ class Status:
             pems,
             address,
             self._account,
+            hosts.restarting(
+                facts, reported.started_s, {name for one, last in polled if one.up for name in last.stopped}
+            ),
         )
 
 
@@ -279,6 +303,8 @@ async def _read_subjects(
     for name in pause.SILENCED if space.paused else ():
         reports[name].findings.clear()
         reports[name].seen.clear()
+    if (own := survey.facts.own_host) and not survey.nodes.workers.joining:
+        survey.memory.has_caught_up |= not stopping.why_catching_up(survey, own)
     return causes
 
 

@@ -1,4 +1,4 @@
-"""The health checks that lead a restart of all hosts, by the rules of `api.operator.status.stopping`."""
+"""The health checks that need the status. Two of them lead a restart of all hosts (`api.operator.status.stopping`)."""
 
 import os
 from pathlib import Path
@@ -25,7 +25,18 @@ class SurveyedHost:
         self._survey_lock = trio.Lock()
         self._surveyed_at = float("-inf")
         self._surveyed: Survey | None = None
-        self._has_caught_up = False
+        self._status_lock = trio.Lock()
+        self._trouble: tuple[float, str | None] = float("-inf"), None
+
+    async def trouble(self) -> str | None:
+        """The state and the subjects with problems, unless the state is `ok`. A finding may name a bucket, which a
+        request without a key must not learn."""
+        async with self._status_lock:
+            if trio.current_time() > self._trouble[0] + CACHE_S:
+                facts = await self._status.read()
+                subjects = ", ".join(dict.fromkeys(one.subject for one in facts.findings if one.is_problem))
+                self._trouble = trio.current_time(), f"{facts.state}: {subjects}" if subjects else None
+            return self._trouble[1]
 
     async def may_stop(self) -> bool:
         """Whether the cluster can spare this host."""
@@ -37,9 +48,9 @@ class SurveyedHost:
         """Why this host, which can serve, is not to count as ready yet.
 
         Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered
-        from its absence. A host that has passed once always passes, or else a later failure would cost two hosts.
+        from its absence. A host that has caught up once always passes, or else a later failure would cost two hosts.
         """
-        if self._has_caught_up:
+        if self._status.has_caught_up:
             return None
         if os.path.exists(self._joining):  # noqa: ASYNC240 - the kernel has the folder cached
             return "this host is joining the cluster"
@@ -47,9 +58,7 @@ class SurveyedHost:
             survey = await self._survey()
             if (host := survey.facts.own_host) is None:
                 return "no disk of this host responds"
-            if not (reason := stopping.why_catching_up(survey, host)):
-                self._has_caught_up = True
-            elif stopping.has_started_last(survey, host):
+            if (reason := stopping.why_catching_up(survey, host)) and stopping.has_started_last(survey, host):
                 return reason
         return None
 

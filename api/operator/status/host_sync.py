@@ -40,7 +40,7 @@ def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Repor
             add("degraded", f"{host} cannot apply the {state.problem}", "settings", "list")
         elif lacking := ", ".join(sorted(name for name, hosts in late.items() if host in hosts)):
             severity: Severity = "degraded" if report.is_failing(host, lacking, age_s=0) else "advice"
-            add(severity, f"{host} has not received the present {lacking}; it gets that when it runs")
+            add(severity, f"{host} has not received the present {lacking}; it gets that when it runs", passing=True)
         if state.differing:
             remedy = f"to undo its own change, delete {APPLIED_FILE} in its cluster folder"
             add("advice", f"{host} differs from the other hosts in the {', '.join(state.differing)}; {remedy}")

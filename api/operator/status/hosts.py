@@ -1,22 +1,30 @@
 """The nodes of the status by host, and the hosts that are down."""
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
+from pathlib import Path
 
+import msgspec
 import trio
 
 from api.data.layout import name_order
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import Memory, OwnAddress, Report, Survey
+from api.operator.status.report import STARTING_S, Memory, OwnAddress, Report, Survey
 from cluster.config import Address, Config, TcpAddress
+from cluster.errors import UNDECODABLE
 from cluster.local.address import PENDING, likely_address, lost_address
 from cluster.local.hints import other_cluster, replace_host, status
 from cluster.local.hosts import pending_change
+from cluster.local.restored import JOINING_FILE
 from cluster.volumes import Capacity
 
 type _CapacityOf = Callable[[list[bytes]], Capacity]
 
 _LOOK_S = 1.0
+
+_NODES_START_S = 20.0
+"""The other nodes of a host are expected within this time after its API processes (chosen)."""
 
 
 async def own_address(config: Config, memory: Memory) -> OwnAddress:
@@ -32,7 +40,7 @@ async def own_address(config: Config, memory: Memory) -> OwnAddress:
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report each host that is down. The other subjects leave out its nodes."""
+    """Report each host that is down or joining. The other subjects leave out its nodes."""
     if (own := survey.address).lost:
         text = f"this host does not have the address {own.lost}, at which the others look for its members and disks"
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
@@ -40,12 +48,27 @@ def read(survey: Survey, report: Report) -> None:
         report.add("degraded", PENDING)
     foreign = {one.host for one in survey.facts.members if one.is_foreign}
     for host in survey.facts.hosts:
-        if host.name in foreign:
+        is_joining = host.state != "up" and host.name in survey.workers.joining
+        if is_joining or host.state == "down":
+            survey.covered.update(host.members, host.disks, host.services)
+        if is_joining:
+            text = f"the host {host.name} is joining; if the command that joins it has ended, run it again"
+            report.add("degraded", text, host=host.name, passing=True)
+            host.remedy = ""
+        elif host.name in foreign:
             report.add("degraded", other_cluster(host.name), host=host.name)
         elif host.state == "down" and host.name != own.lost:
             times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
             since_ms = max(filter(None, times), default=None) if all(times) else None
-            report.add("degraded", describe_down(host), "up", "--detach", host=host.name, since_ms=since_ms)
+            report.add(
+                "degraded",
+                describe_down(host),
+                "up",
+                "--detach",
+                host=host.name,
+                since_ms=since_ms,
+                passing=host.name in survey.restarting,
+            )
 
 
 def describe_down(host: HostFacts) -> str:
@@ -54,10 +77,23 @@ def describe_down(host: HostFacts) -> str:
     return f"the host {host.name} is down: start it{if_lost}"
 
 
-def nodes_of_down_hosts(facts: StatusFacts) -> set[str]:
-    """The names of the nodes whose whole host is down."""
-    down = [host for host in facts.hosts if host.state == "down"]
-    return {name for host in down for name in (*host.members, *host.disks, *host.services)}
+def joining_address(config: Config) -> str:
+    """The address of this host while it joins the cluster; otherwise empty."""
+    with suppress(OSError, KeyError, *UNDECODABLE):
+        return str(msgspec.json.decode(Path(config.base, JOINING_FILE).read_bytes())["address"])
+    return ""
+
+
+def restarting(facts: StatusFacts, started_s: Mapping[str, float], stopped: Container[str]) -> set[str]:
+    """The hosts whose API processes were all `stopped` in order or have just started. Soon after its own start, this
+    process also expects the hosts that it has never heard."""
+    found, now = set(), time.time()
+    for host in facts.hosts:
+        apis = [one.name for one in facts.services if one.role == "api" and one.name in host.services]
+        in_order = all(name in stopped or abs(now - started_s.get(name, 0.0)) < _NODES_START_S for name in apis)
+        if in_order if apis else facts.api.up_s < STARTING_S:
+            found.add(host.name)
+    return found
 
 
 def tcp_host(place: Address) -> str:

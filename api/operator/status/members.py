@@ -7,15 +7,12 @@ import msgspec
 
 from api.http.counters import Row
 from api.operator.schema import MemberFacts, StatusFacts
-from api.operator.status.hosts import nodes_of_down_hosts, tcp_host
+from api.operator.status.hosts import tcp_host
 from api.operator.status.report import Report, Survey
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
 from metaraft.protocol.messages import MemberStatus, Role
-
-SLOW_SYNC_S = 0.025
-"""An SSD syncs within a few milliseconds. Virtual disks often claim to spin, so only the measured time counts."""
 
 _LEVELS: tuple[Row[StatusFacts], ...] = (
     ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
@@ -65,19 +62,18 @@ def read(survey: Survey, report: Report) -> None:
         has_successor = any(one.is_foreign for one in facts.members)
         if not (is_moving or has_successor) and 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
-    elif leaders and leaders[0].refusal in ("DriveReadOnly", "DriveHangs"):
+    elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}")
     elif any(one.refusal for one in survey.members if one.name == facts.leader):
         who = "the member has no" if len(facts.members) == 1 else "too few members have"
         report.add("unavailable", f"{who} room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}
-    covered = nodes_of_down_hosts(facts)
     for member, own in zip(facts.members, survey.members, strict=True):
-        if member.name not in covered:
-            _report_member(member, report, differs=member.slot in differing, is_learner=own.is_learner)
+        if member.name not in survey.covered:
+            _report_member(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
         if member.catch_up is not None:
             text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
-            report.add("degraded", text, host=member.host, node=member.name)
+            report.add("degraded", text, host=member.host, node=member.name, passing=True)
         if not member.refusal and 100 * member.database_bytes > MAP_PERCENT_WARNED * member.map_bytes:
             text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
@@ -93,20 +89,18 @@ def read(survey: Survey, report: Report) -> None:
     report.measure_states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
 
 
-def _report_member(member: MemberFacts, report: Report, *, differs: bool, is_learner: bool) -> None:
+def _report_member(survey: Survey, member: MemberFacts, report: Report, *, differs: bool, is_learner: bool) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
-    if not member.up:
-        words = ("member", "replace", name) if differs else ("process", "restart", name)
-        add(f"{name} does not respond{member.error and ': '}{member.error}", *words)
-    elif member.error:
-        add(f"{name}: {member.error}", "member", "replace", name)
+    if differs or (member.up and member.error):
+        add(f"{name} is corrupt{member.error and ': '}{member.error}", "member", "replace", name)
+    elif not member.up:
+        force = ["--force"] * (survey.space is None)  # the command otherwise refuses while there is no quorum
+        text = f"{name} does not respond{member.error and ': '}{member.error}"
+        add(text, "process", "restart", name, *force, passing=member.host in survey.restarting)
     elif member.refusal:
         add(f"{name}: {member.shortage or member.refusal}")
-    if member.sync_s > SLOW_SYNC_S:
-        slow = f"the disk of {name} needs {member.sync_s * 1000:.0f} ms for a sync, which can slow all writes"
-        report.add("advice", f"{slow}; a member needs an SSD", host=member.host, node=name)
     if is_learner and not member.joining:
-        add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again")
+        add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again", passing=True)
 
 
 def _report_voters(members: list[MemberFacts], report: Report) -> None:

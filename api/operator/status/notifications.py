@@ -31,9 +31,12 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     for one in late:
         stuck = [state for _, state in found[one.target] if _is_stuck(state, report)]
         text = f"the target {one.target} is {plural(one.lag, 'change')} and {one.lag_s:,.0f} s behind"
-        text += f"; last error: {one.error}" if one.failing else ", and nothing is delivered" if stuck else ""
+        text += f"; last error: {one.error}" if one.failing else ""
         since_ms = min((state.backlog.oldest.time_ms for state in stuck if state.backlog.oldest), default=None)
-        report.add("degraded" if stuck else "advice", text, "target", "list", since_ms=since_ms)
+        if stuck and not one.failing:
+            report.add_stalled(f"{text}, and nothing is delivered", since_ms)
+        else:
+            report.add("degraded" if stuck else "advice", text, "target", "list", since_ms=since_ms)
     if targets:
         behind = f"{len(late)} behind" if late else "up to date"
         missed = f", {count:,} skipped or dropped" if (count := sum(one.missed for one in targets)) else ""

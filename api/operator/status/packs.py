@@ -17,9 +17,10 @@ _PACKS: tuple[Row[PackUsage], ...] = (
 def read(survey: Survey, report: Report) -> None:
     """Report the packs."""
     disks = survey.facts.chunkds
+    force = ["--force"] * (len(disks) < 3)  # the command otherwise refuses, because writes fail for a moment
     for disk in disks:
         # A failed or read-only disk has a finding of its own.
         if disk.packs and disk.packs.error and disk.state in ("ok", "full"):
             text = f"{disk.name} cannot free the space of deleted chunks: {disk.packs.error}"
-            report.add("degraded", text, "process", "restart", disk.name, host=disk.host, node=disk.name)
+            report.add("degraded", text, "process", "restart", disk.name, *force, host=disk.host, node=disk.name)
     report.tables.append((("disk",), _PACKS, [((disk.name,), disk.packs) for disk in disks if disk.packs]))

@@ -52,7 +52,12 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         facts.crowded = max(layout.count_crowded(page.chunks), counted)
         if facts.crowded:
             about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
-            report.add("degraded", f"{about}{chunks_have(facts.crowded)} several {files} on one host or drive", "check")
+            report.add(
+                "degraded",
+                f"{about}{chunks_have(facts.crowded)} several {files} on one host or drive",
+                "check",
+                passing=True,
+            )
     for wrong in layout.wrong_zones(copies):
         facts.wrong_zones.append(wrong.name)
         report.add("degraded", wrong.fault, "disk", "set", wrong.name, "--zone", wrong.zone)

@@ -31,7 +31,7 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
     facts.repair = repair = None if space.repair is None else _repair(space.repair)
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
-        report.add("degraded", f"the repair does not advance, with {left} left to make or move", "check", "--repair")
+        report.add_stalled(f"the repair does not advance, with {left} left to make or move")
     if space.repair and space.repair.unanswered:
         names = ", ".join(space.repair.unanswered)
         report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
@@ -54,7 +54,8 @@ def repair_command(survey: Survey) -> tuple[str, ...]:
         and (progress.step in ("restoring", "moving") or _repair(progress).is_counting)
     ):
         return ()
-    return ("check", "--repair")
+    is_uncounted = (short := survey.facts.under_replicated) is not None and short.chunks is None
+    return () if is_uncounted and survey.workers.steward else ("check", "--repair")
 
 
 def _repair(progress: RepairProgress) -> RepairFacts:

@@ -96,9 +96,13 @@ def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str
         chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
         report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back")
     if short.chunks is None:
-        report.add("degraded", f"chunks may have too few {files}; the steward has not counted them yet", *repair)
+        report.add(
+            "degraded", f"chunks may have too few {files}; the steward has not counted them yet", *repair, passing=True
+        )
     elif short.chunks > short.lost:
-        report.add("degraded", f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair)
+        report.add(
+            "degraded", f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair, passing=True
+        )
 
 
 async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:

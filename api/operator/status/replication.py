@@ -6,6 +6,7 @@ from api.http.counters import Row
 from api.operations.replication.states import LinkState, link_state, link_states, read_links
 from api.operator.schema import Severity
 from api.operator.status.report import Report, Survey
+from api.operator.status.slices import read_shares
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.replication import ListBacklog
@@ -58,18 +59,27 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     version_s = link.waiting_bytes / max(1, link.waiting) / BYTES_PER_S_MIN
     if error and report.is_failing(link.link_id, key, age_s=state.lag_s if link.waiting else math.inf):
         severity = "degraded"
-    if (link.waiting or state.searching) and report.is_stalled(link.link_id, link.sent, link.scan, extra_s=version_s):
-        severity, error = "degraded", error or "it does not advance"
-    if (
-        (job := link.verification)
-        and link.is_verifying
-        and not (job.reads or link.waiting)
-        and report.is_stalled(link.link_id, job.turn, link.scan, "verifying")
-    ):
-        severity, error = "degraded", error or "it does not advance"
+    is_stalled = (link.waiting or state.searching) and report.is_stalled(
+        link.link_id, link.sent, link.scan, extra_s=version_s
+    )
+    if (job := link.verification) and link.is_verifying and not (job.reads or link.waiting):
+        is_stalled = report.is_stalled(link.link_id, job.turn, link.scan, "verifying") or is_stalled
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
     text = f"replication of {link.bucket} to {link.target}: {_describe(state, error)}"
-    report.add(severity, text, *(() if severity == "fact" else words), since_ms=since_ms)
+    if is_stalled and not error:
+        report.add_stalled(f"{text}; it does not advance", since_ms, await _next_holder(survey, link))
+    else:
+        report.add(
+            "degraded" if is_stalled else severity, text, *(() if severity == "fact" else words), since_ms=since_ms
+        )
+
+
+async def _next_holder(survey: Survey, link: Link) -> str | None:
+    """A steward that has versions of the link to send."""
+    for holder, share in (await survey.shared(read_shares) or {}).items():
+        if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
+            return holder
+    return None
 
 
 def _describe(link: LinkState, error: str) -> str:

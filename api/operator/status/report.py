@@ -31,6 +31,9 @@ FAILING_S = 10.0
 STALLED_S = 900.0
 """Work that has neither failed nor advanced for this long is stuck (chosen: some steps scan all rows)."""
 
+STARTING_S = 120.0
+"""After the start of a whole cluster, its other hosts are expected within this time (chosen)."""
+
 NAMES_MAX = 5
 """Names in one sentence."""
 
@@ -69,6 +72,7 @@ class Memory:
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
     looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
     probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)  # for the folder of each chunk daemon
+    has_caught_up: bool = False  # whether a reading has found that the cluster lacks nothing of this host
     quorum_since_s: float = 0.0  # Unix time of the first reading after an outage; infinite during one
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})  # until when they are fresh, and their buckets
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])  # until when, missing policies, failing servers
@@ -97,6 +101,8 @@ class Survey:
     certificates: list[Certificate]
     address: OwnAddress = field(default_factory=OwnAddress)
     account: str = ""  # of the root key
+    restarting: set[str] = field(default_factory=set)  # hosts that were stopped in order, or are starting
+    covered: set[str] = field(default_factory=set)  # nodes whose state the finding of a host or folder explains
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 
@@ -141,9 +147,10 @@ class Report:
         host: str | None = None,
         node: str = "",
         since_ms: int | None = None,
+        passing: bool = False,
     ) -> None:
         """Add a finding. `words` are its command, which runs on `host`; by default that is the host of this process.
-        `node` is the process at fault. `since_ms` must be a stored time."""
+        `node` is the process at fault. `since_ms` must be a stored time. `passing` is as in `Finding`."""
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
         is_here = host is None or len(facts.hosts) == 1 or host == own != ""
@@ -157,7 +164,7 @@ class Report:
         seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), words), time.time())))
         since = None if since_ms is None else iso_time(since_ms)
         place = (host, folders.get((host, node), base)) if has_place else ("", "")
-        self.findings.append(Finding(severity, text, self._subject, *place, since, seen, command))
+        self.findings.append(Finding(severity, text, self._subject, *place, since, seen, command, passing))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
         """Add a finding about work that stands still without an error. `holder` is the steward that has this work; by

@@ -7,7 +7,6 @@ from collections.abc import Container, Sequence
 from api.data.layout import name_order
 from api.http.counters import Row
 from api.operator.schema import ChunkdFacts, ServiceFacts, StatusFacts
-from api.operator.status.hosts import nodes_of_down_hosts
 from api.operator.status.report import Report, Survey, listed
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
@@ -23,10 +22,18 @@ _MEMORY: tuple[Row[MemoryBudget], ...] = (
 
 def read(survey: Survey, report: Report) -> None:
     """Report the processes that are down, or wait for a restart."""
-    known, covered = [one for one in survey.facts.services if one.state != "unknown"], nodes_of_down_hosts(survey.facts)
+    known = [one for one in survey.facts.services if one.state != "unknown"]
     for one in known:
-        if one.state == "down" and one.name not in covered:
-            report.add("degraded", f"{one.name} is down", "process", "restart", one.name, host=one.host)
+        if one.state == "down" and one.name not in survey.covered:
+            report.add(
+                "degraded",
+                f"{one.name} is down",
+                "process",
+                "restart",
+                one.name,
+                host=one.host,
+                passing=one.host in survey.restarting,
+            )
     phases = survey.workers.phases
     if waiting := sorted(name for name, phase in phases.items() if phase == "waiting"):
         unhealthy = [one.name for one in known if one.role == "api" and phases.get(one.name, "starting") == "starting"]

@@ -2,6 +2,7 @@
 
 import math
 import time
+from functools import partial
 
 from api.http.counters import Row
 from api.operator.schema import ServiceFacts, Severity, WorkerFacts
@@ -9,8 +10,8 @@ from api.operator.status.report import Report, Survey, listed
 from api.workers.states import WorkerState
 from cluster.text import plural
 
-_OF_OUTSIDE_SERVICES = ("audit_webhook", "vault_tokens")
-"""Their errors name the remedy. A restart does not help, and loses the audit lines that wait."""
+_OF_OUTSIDE_SERVICES = ("alerts", "audit_webhook", "vault_tokens")
+"""Their errors name the remedy."""
 
 _OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
 """Error codes that end when the drive takes writes again, or has the right key file."""
@@ -50,19 +51,18 @@ def read(survey: Survey, report: Report) -> None:
 def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: Report) -> None:
     """A worker that has not tried again since an outage only waits for the end of its backoff."""
     is_failing = state.condition == "failing" and (state.error_at or 0) > quorum_since_s
-    since_s, fault = state.failing_since, f"has failed {plural(state.failures, 'time')}: {state.error}"
-    if state.condition == "stuck":
-        since_s, fault = state.stuck_since, "hangs"
-    if since_s is not None:
-        severity: Severity = "degraded" if is_failing or state.condition == "stuck" else "advice"
-        is_outside = state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES
-        may_help = state.condition == "stuck" or (is_failing and not is_outside)
-        words: tuple[str, ...] = ("process", "restart", service.name) if may_help else ()
-        text = f"the worker {state.name} of {service.name} {fault}"
-        if state.name in _OF_PLAIN_PORTS:
-            text, words = f"{service.name}: {state.error}", ()
-        elif state.name in _OF_PUBLIC_PORTS:
-            port = state.name.partition("_")[0]
-            severity, words = "degraded", ()
-            text = f"the {port} port of {service.name} is closed to other machines: {state.error}"
-        report.add(severity, text, *words, host=service.host, since_ms=int(1000 * since_s))
+    if (since_s := state.failing_since if state.stuck_since is None else state.stuck_since) is None:
+        return
+    name, add = service.name, partial(report.add, host=service.host, since_ms=int(1000 * since_s))
+    severity: Severity = "degraded" if is_failing else "advice"
+    text = f"the worker {state.name} of {name} has failed {plural(state.failures, 'time')}: {state.error}"
+    if state.name in _OF_PLAIN_PORTS:
+        add(severity, f"{name}: {state.error}")
+    elif state.name in _OF_PUBLIC_PORTS:
+        add("degraded", f"the {state.name.partition('_')[0]} port of {name} is closed to other machines: {state.error}")
+    elif state.condition == "stuck":
+        add("degraded", f"the worker {state.name} of {name} hangs", "process", "restart", name)
+    elif not is_failing or state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES:
+        add(severity, text)
+    else:  # the worker retries by itself, so a restart would only hide the error
+        add(severity, text, "logs", name, "--level", "warning")

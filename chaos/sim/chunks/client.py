@@ -145,7 +145,9 @@ class SimulatedClient(ChunkClient):
     async def next_short(self, done: Sequence[bytes] = (), *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
         return await self._deliver(lambda: self._daemon.short.next_page(done), deadline)
 
-    async def status(self, *, deadline: float, trace_id: str = "", workers: bytes = b"") -> NodeStatus:
+    async def status(
+        self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False
+    ) -> NodeStatus:
         return await self._deliver(self._daemon.status, deadline)
 
     async def copy_from(

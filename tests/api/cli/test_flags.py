@@ -37,6 +37,7 @@ MEANINGS = """
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
+--follow              | go on with what is new                          | import logs
 --force               | do what is otherwise refused | backup bucket disk host policy process recover resume target
 --from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
@@ -72,7 +73,7 @@ MEANINGS = """
 --secret-file         | the secret by which hosts join                  | autojoin host
 --secret-key-file     | the secret of an access key                     | key login user
 --signing-secret-file | the secret that signs a webhook's requests      | notification target
---since               | begin with the changes at this time             | target watch
+--since               | begin at this time                              | logs target watch
 --socket              | where one process listens                       | disk member
 --tag                 | a tag that objects must have                    | find lifecycle
 --tls-cert            | the certificate for clients                     | autojoin backup edge host init up

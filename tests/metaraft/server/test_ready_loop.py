@@ -453,7 +453,7 @@ async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_shor
 ) -> None:
     database, progress, here = GatedDatabase(), Progress(), threading.current_thread()
     # By the real clock, a stall of the process during a commit would count as a slow disk.
-    monkeypatch.setattr("metaraft.storage.latency.time", SimpleNamespace(perf_counter=lambda: database.spent_s))
+    monkeypatch.setattr("cluster.waits.time", SimpleNamespace(perf_counter=lambda: database.spent_s))
     database.commit_s = 0.0
     log = ListLog(100)
     log.make_long(61)

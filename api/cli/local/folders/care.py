@@ -159,13 +159,21 @@ class Care:
             shown, self._shown = self._shown or [], findings
             with suppress(OSError):
                 (run / FINDINGS_FILE).unlink(missing_ok=True)
-                if findings:
-                    (run / FINDINGS_FILE).write_bytes(msgspec.json.encode(findings))
+                if rows := [(*one, self._refilled(one)) for one in findings]:
+                    (run / FINDINGS_FILE).write_bytes(msgspec.json.encode(rows))
             for _, text, words in (one for one in findings if one not in shown):
                 with suppress(OSError):  # the terminal was closed
                     say(f"{text}: `{program()} {' '.join(words)} --dir {self._folders.home}`" if words else text)
 
     # ---- replacements
+
+    def _refilled(self, finding: Finding) -> list[str]:
+        """The nodes of the folder whose filling a finding reports. The status advises no command for them."""
+        folder_of = self._folders.folder_of
+        filled = [
+            folder_of(name) for name, one in self._replacing.items() if one is finding and not self._failures[name]
+        ]
+        return [child.name for child in self._supervisor.children if folder_of(child.name) in filled]
 
     def _suspects(self) -> list[Child]:
         """The nodes on working drives that have given up, or whose process has not been examined since its start."""

@@ -73,6 +73,8 @@ async def test_after_a_return_no_host_may_stop_and_one_is_unready_until_the_repa
         await needs(seen, "", "too few disks", "too few disks")
         await seen.cluster.start("chunk-1")
         await needs(seen, *["repair"] * 3)
+        assert await probe(seen, CAUGHT_UP) == 200  # it was never probed, but had caught up before
+        seen.cluster.apps.status._memory.has_caught_up = False  # as after a restart
         assert await probe(seen, CAUGHT_UP) == 503
         apis[1].state = apis[2].state = "down"
         assert await probe(seen, CAUGHT_UP) == 200  # the last host that serves

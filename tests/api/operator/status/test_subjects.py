@@ -33,6 +33,7 @@ from cluster.ldap import LdapConfig
 from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
+from cluster.waits import Pressure
 from cluster.work_folder import FINDINGS_FILE
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
@@ -171,7 +172,7 @@ async def a_steward_does_not_start(patch):
         yield w
 
 
-@breaks("workers", "the worker audit_file of api-1 has failed", "process restart api-1", is_dated=True)
+@breaks("workers", "the worker audit_file of api-1 has failed", "logs api-1", is_dated=True)
 async def the_audit_log_cannot_be_written(patch):
     patch.setattr(audit_log, "BATCH_S", 0.0)
     async with watched() as w:
@@ -180,7 +181,7 @@ async def the_audit_log_cannot_be_written(patch):
         yield w
 
 
-@breaks("workers", "the worker lifecycle of steward-1 has failed", "process restart steward-1", is_dated=True)
+@breaks("workers", "the worker lifecycle of steward-1 has failed", "logs steward-1", is_dated=True)
 async def a_worker_of_the_steward_always_fails(_patch):
     async with watched(stewards=1) as w:
         await w.commit(SetLifecycle("default", b"\xc1"))
@@ -287,7 +288,7 @@ async def a_target_responds_but_takes_no_version(_patch):
         yield w
 
 
-@breaks("replication", "searching for existing versions; it does not advance", "replication list data")
+@breaks("replication", "searching for existing versions; it does not advance", None)
 async def a_replication_stands_still_without_an_error(patch):
     patch.setattr(report, "STALLED_S", 0.0)
     async with two_sites() as (near, _), watching(near.cluster) as w:
@@ -513,6 +514,13 @@ async def a_restored_cluster_has_undelivered_events(patch):
         yield w
 
 
+@breaks("speed", "the processors of this host are busy: an API process waits for them 60 %", None, "advice")
+async def the_processors_are_busy(_patch):
+    async with watched() as w:
+        w.cluster.apps.nodes.workers.pressure = Pressure(running=0.2, waiting=0.6)
+        yield w
+
+
 def test_each_subject_is_broken_by_some_case():
     assert {case.values[0] for case in CASES} == {*SUBJECTS}
 
@@ -544,6 +552,9 @@ async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dat
         assert (code, output.splitlines()[1]) == ((0, "advice:") if severity == "advice" else (8, "problems:"))
         assert text in output
         assert command is None or f"    run    {finding['command']}\n" in output
+
+        health = await w.cluster.call("GET", "/minio/health/status", key=None)
+        assert health.status == (200 if severity == "advice" else 503)
 
         found = await scrape(w.cluster)
         assert value(found, "trilith_findings", subject=subject, severity=severity) >= 1

@@ -3,7 +3,7 @@
 import { html, useEffect } from "../../vendor/preact.js";
 import { Connect } from "../../parts/connect.js";
 import { Waiting } from "../../parts/fields.js";
-import { count, plural, size } from "../../parts/format.js";
+import { count, duration, plural, size } from "../../parts/format.js";
 import { to } from "../../parts/route.js";
 import { Backups } from "./backups.js";
 import { Charts } from "./charts.js";
@@ -39,6 +39,14 @@ function Figures({ status }) {
   `;
 }
 
+const Growth = ({ growth: { bytes_per_day: rate, measured_s: measured, full_in_s: left, buckets } }) => html`
+  <h2 class="heading">Growth</h2>
+  <div class="card">
+    <p>${rate > 0 ? `${size(rate)} a day` : "None"} in the last ${duration(measured)}.${left > 0 && ` At this rate the drives are full in about ${duration(left)}.`}</p>
+    ${Object.entries(buckets).map(([name, bytes]) => html`<div class="inline"><span>${name}</span><span class="soft">${size(bytes)} of objects a day</span></div>`)}
+  </div>
+`;
+
 export function Overview({ status, session }) {
   useEffect(status.reload, []); // the status may be older than an upload on the page before
   return html`
@@ -47,6 +55,7 @@ export function Overview({ status, session }) {
       <${Waiting} loaded=${status}>${(found) => html`
         <${Attention} loaded=${status} />
         ${!status.error && html`<${Figures} status=${found} /><${Hosts} status=${found} /><${Backups} status=${found} session=${session} />`}
+        ${!status.error && found.growth && html`<${Growth} growth=${found.growth} />`}
         <h2 class="heading">Connect a client</h2>
         <div class="card"><${Connect} /></div>
         <${Charts} />

@@ -30,7 +30,7 @@ const Row = ({ request: one }) => html`
   </tr>
 `;
 
-const Warning = ({ children }) => html`<div class="problem" role="alert"><${Icon} name="alert" /><div>${children}</div></div>`;
+export const Warning = ({ children }) => html`<div class="problem" role="alert"><${Icon} name="alert" /><div>${children}</div></div>`;
 
 export function Trace() {
   const [filter, setFilter] = useState(null); // null while the trace is stopped

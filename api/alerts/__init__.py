@@ -1,0 +1,1 @@
+"""Alerts: the begin and the end of each problem in the status go to a webhook."""

@@ -1,0 +1,33 @@
+"""`trilith alert`: tries the webhook that gets the problems of the cluster."""
+
+import click
+import trio
+
+from api.alerts.ledger import News
+from api.alerts.webhook import post
+from api.cli.grammar import Verbs
+from api.cli.options import config_of, dir_option
+from cluster.errors import Refused
+from cluster.outside_proxy import set_proxy
+
+
+@click.group(cls=Verbs)
+def alert() -> None:
+    """Try the webhook that gets each problem of the status, when it begins and when it ends.
+
+    \b
+    trilith settings set alerts.webhook=https://chat.example.com/hooks/ID
+    trilith alert test
+    """
+
+
+@alert.command("test")
+@dir_option("the cluster")
+def send_test(directory: str | None) -> None:
+    """Send a message from this host to the webhook."""
+    config = config_of(directory)
+    if not config.alerts.webhook:
+        raise Refused("BadConfig", "there is no webhook; `trilith settings set alerts.webhook=URL` sets one")
+    set_proxy(config.outbound)
+    trio.run(post, config, "test", News({}, {}))
+    click.echo("the webhook has accepted a test message")

@@ -1,0 +1,111 @@
+"""`trilith logs`: prints the logs of all hosts, merged by time."""
+
+import sys
+import time
+from collections.abc import Iterator
+
+import click
+import msgspec
+
+from api.cli.options import TEXT, operator_client, reaches_operator
+from api.cli.output import say
+from api.cli.times import EXAMPLES, read_time
+from api.client.endpoint import existing_directory, find_remote
+from api.client.http import decode
+from api.client.progress import shown
+from api.http.timestamps import iso_time
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.local.log_search import LEVELS, LINES_MAX, Level, LogFilter, LogLine, LogPage, search_logs
+from cluster.text import printable_json
+
+FOLLOW_S = 1.0
+
+
+def _since(_context: click.Context, _option: click.Parameter, typed: str | None) -> str:
+    if (time_ms := 0 if typed is None else read_time(typed, takes_day=True)) is None:
+        raise click.BadParameter(f"{typed!r} is not a time such as {EXAMPLES}")
+    return iso_time(time_ms).removesuffix("Z") if time_ms else ""
+
+
+@click.command()
+@click.argument("process", default="", type=TEXT)
+@click.option("--host", type=TEXT, default="", help="Only the logs of this host.")
+@click.option("--level", type=click.Choice(LEVELS), default="info", help="Only lines of this level, or a worse one.")
+@click.option("--grep", "text", type=TEXT, default="", help="Only lines with this text, such as the id of a request.")
+@click.option("--since", metavar="TIME", callback=_since, help='Only lines from this time on, such as "2h ago".')
+@click.option("--requests", is_flag=True, help="Also the line of each request. --grep always searches these.")
+@click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The last so many (default: 100).")
+@click.option("--follow", is_flag=True, help="Go on with new lines, until Ctrl-C.")
+@reaches_operator
+def logs(
+    *,
+    host: str,
+    level: Level,
+    requests: bool,
+    lines: int,
+    follow: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+    **texts: str,
+) -> None:
+    """Print the logs of all hosts, or the log of one PROCESS such as chunk-2.
+
+    If the logs of a host are missing, a warning says so, and the exit code is 8. If no API process responds, the
+    command prints the logs of this host.
+    """
+    wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests)
+    missing: list[str] = []
+    pages = _follow(directory, endpoint, wanted, host) if follow else [read_logs(directory, endpoint, wanted, host)]
+    for number, page in enumerate(pages):
+        if page.more and (number or wanted.since):
+            say(f"only the last {len(page.lines)} of the matching lines follow")
+        for line in page.lines:
+            click.echo(printable_json(msgspec.json.encode(line)) if as_json else describe_line(line))
+        for reason in page.missing:
+            if reason not in missing:
+                say(f"warning: logs are missing from {shown(reason)}")
+        missing = page.missing
+    sys.exit(CommandExit.INCOMPLETE if missing else CommandExit.OK)
+
+
+def read_logs(directory: str | None, endpoint: str | None, wanted: LogFilter, host: str = "") -> LogPage:
+    """The logs of all hosts. If no API process responds, the logs in the cluster's folder. Raises TrilithError."""
+    try:
+        return _request(directory, endpoint, wanted, host=host)
+    except Unavailable as error:
+        if host or (config := local_config(directory, endpoint)) is None:
+            raise
+        found = search_logs(config, wanted)
+        return LogPage(found.lines, found.more, [f"any other hosts: {error.message}", *found.unreadable])
+
+
+def local_config(directory: str | None, endpoint: str | None) -> Config | None:
+    """The configuration, if the command uses a cluster's folder on this host. Raises Refused (BadConfig)."""
+    return None if find_remote(directory, endpoint, operator=True) else load(existing_directory(directory) / FILE_NAME)
+
+
+def describe_line(line: LogLine) -> str:
+    fields = (f"{name}={msgspec.json.encode(one).decode()}" for name, one in line.fields.items() if name != "part")
+    place = f"{line.host} {line.process:<10}".lstrip()
+    return shown(" ".join((line.time, place, f"{line.level:<7}", line.event, *fields)))
+
+
+def _follow(directory: str | None, endpoint: str | None, wanted: LogFilter, host: str) -> Iterator[LogPage]:
+    page, later = _request(directory, endpoint, wanted, host=host), msgspec.structs.replace(wanted, limit=LINES_MAX)
+    while True:
+        yield page
+        time.sleep(FOLLOW_S)
+        try:
+            page = _request(directory, endpoint, later, host=host, cursor=page.cursor)
+        except Unavailable as error:
+            page = LogPage([], False, [f"all hosts until the next response: {error.message}"], page.cursor)
+
+
+def _request(directory: str | None, endpoint: str | None, wanted: LogFilter, **query: str) -> LogPage:
+    query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
+    query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
+    with operator_client(directory, endpoint) as client:
+        return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

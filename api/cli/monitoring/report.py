@@ -1,0 +1,116 @@
+"""`trilith report`: one text file for a bug report, without secrets and without the content of objects.
+
+* A setting's text is shown only if its section is known to have no secret. So a new secret is hidden by default.
+* URLs are cut to their host, because webhooks and presigned links have their secret in the path or the query.
+* The lines of requests are left out, and no key file is read.
+"""
+
+import json
+import os
+import platform
+import re
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from importlib.metadata import distributions
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.monitoring.logs import describe_line, local_config, read_logs
+from api.cli.options import dir_option, endpoint_option, operator_client
+from api.cli.output import say
+from cluster.errors import TrilithError
+from cluster.exit_codes import CommandExit
+from cluster.local.log_search import LINES_MAX, Level, LogFilter
+from cluster.machine import cores, memory_bytes
+from cluster.text import human_bytes
+from trilith import __version__
+
+_PUBLIC = ("cluster_id", "coded", "run", "base", "member", "chunkd", "api", "steward", "identity", "s3")
+_URL = re.compile(r"""(://)(?:[^\s"/]*@)?([^\s"\\/?#]*)(?:[^\s"\\]*[^\s"\\:;,'`)])?""")
+
+
+@click.command()
+@click.argument("file", required=False, type=click.Path(dir_okay=False, allow_dash=True, path_type=Path))
+@dir_option("a local cluster")
+@endpoint_option()
+def report(file: Path | None, directory: str | None, endpoint: str | None) -> None:
+    """Write the versions, settings, status, metrics and logs of all hosts to a new FILE, or print them with `-`.
+
+    The file has no secret and no content of objects. It has the names of hosts, folders, buckets and users, and of
+    objects that errors mention. If a part is missing, the file says why, and the exit code is 8.
+    """
+    text, missing = Collector(directory, endpoint).collect()
+    file = file or Path(time.strftime("trilith-report-%Y%m%d-%H%M%S.txt"))
+    if str(file) == "-":
+        click.echo(text)
+    else:
+        with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as opened:
+            opened.write(text)
+        click.echo(f"wrote {file}; it has names of hosts, buckets and users, so read it before you publish it")
+    for reason in missing:
+        say(f"warning: the report lacks {reason}")
+    sys.exit(CommandExit.INCOMPLETE if missing else CommandExit.OK)
+
+
+class Collector:
+    """Collects the parts of one report. Raises Refused (BadConfig) if there is no such cluster."""
+
+    def __init__(self, directory: str | None, endpoint: str | None) -> None:
+        self._cluster = directory, endpoint
+        self._config = local_config(directory, endpoint)
+        self._missing: list[str] = []
+
+    def collect(self) -> tuple[str, list[str]]:
+        """The text of the report, and what it lacks."""
+        parts: dict[str, Callable[[], str]] = {
+            "machine of this command": _machine,
+            "settings": self._settings,
+            "status": lambda: msgspec.json.format(self._get("/status")),
+            "warnings and errors": partial(self._logs, "warning"),
+            "last lines of the logs": partial(self._logs, "info"),
+            "metrics": lambda: re.sub(r"(?m)^#.*\n", "", self._get("/metrics")),
+        }
+        sections = []
+        for title, read in parts.items():
+            try:
+                sections.append(f"==== {title}\n{read()}\n")
+            except TrilithError as error:
+                self._missing.append(f"the {title}: {error.message}")
+        missing = [*dict.fromkeys(self._missing)]
+        head = [f"Trilith {__version__}, {time.strftime('%Y-%m-%d %H:%M:%S %z')}", *(f"lacks {one}" for one in missing)]
+        return _URL.sub(r"\1\2", "\n".join([*head, "", *sections])), missing
+
+    def _settings(self) -> str:
+        if self._config is None:
+            return "Only a report that is made on a host has them."
+        values = msgspec.to_builtins(self._config).items()
+        return "\n".join(f"{name} = {json.dumps(one if name in _PUBLIC else _hidden(one))}" for name, one in values)
+
+    def _get(self, path: str) -> str:
+        with operator_client(*self._cluster) as client:
+            return client.call("GET", path).body().decode()
+
+    def _logs(self, level: Level) -> str:
+        page = read_logs(*self._cluster, LogFilter(LINES_MAX, level))
+        self._missing += [f"the logs of {one}" for one in page.missing]
+        return "\n".join(map(describe_line, page.lines))
+
+
+def _machine() -> str:
+    size = f", {cores():g} cores, {human_bytes(memory_bytes())}" if sys.platform == "linux" else ""
+    packages = sorted(f"{one.name} {one.version}" for one in distributions())
+    return f"{platform.platform()}{size}\nPython {platform.python_version()}\n{', '.join(packages)}"
+
+
+def _hidden(value: Any) -> Any:
+    """A setting without its texts."""
+    if isinstance(value, dict):
+        return {name: _hidden(one) for name, one in value.items()}
+    if isinstance(value, list | tuple):
+        return [*map(_hidden, value)]
+    return "[hidden]" if value and isinstance(value, str) else value

@@ -1,0 +1,98 @@
+"""Measures how fast the drives fill, and which buckets grow.
+
+Each API process compares its latest sample with the oldest one that it has kept, which is about a day old.
+"""
+
+import heapq
+import math
+import time
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from api.operator.kept_file import KeptFile
+from api.operator.schema import GrowthFacts, StatusFacts
+from cluster.config import Config
+from cluster.errors import TrilithError, suppress_refused
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
+
+SAMPLE_S = 300.0
+"""The pause between two samples (chosen). Each bucket costs a query, and adds a second."""
+
+KEPT_EVERY_S = 6 * 3600
+KEPT_MAX = 5
+
+BUCKETS_MAX = 1000
+"""A sample has the sizes of only the largest buckets."""
+
+NAMED_MAX = 5
+
+FORECAST_S_MAX = 1000 * 86400
+"""Logs alone fill any drive at some time."""
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """The bytes of all drives, and of the objects in each bucket, at a Unix time."""
+
+    at_s: float
+    total: int
+    used: int
+    buckets: dict[str, int]
+
+
+class Growth:
+    """The samples of the API process `name`."""
+
+    def __init__(self, config: Config, name: str, meta: MetaCalls) -> None:
+        self._meta = meta
+        self._file = KeptFile(config, f"{name}.growth.json", list[Sample])
+        self._kept: list[Sample] = []
+        self._latest: Sample | None = None
+        self._due_at = -math.inf
+
+    async def maybe_sample(self, facts: StatusFacts) -> None:
+        """Take a sample if one is due, and if all disks have reported their space. Raises nothing."""
+        space, is_whole = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
+        if space is None or not is_whole or trio.current_time() < self._due_at:
+            return
+        with suppress(TrilithError):
+            sizes = await self._bucket_sizes()
+            self._due_at = trio.current_time() + SAMPLE_S + len(sizes)
+            largest = dict(heapq.nlargest(BUCKETS_MAX, sizes.items(), key=lambda pair: pair[1]))
+            sample = Sample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
+            self._kept, self._latest = kept_after(self._kept or await self._file.read() or [], sample), sample
+            if sample is not self._kept[0]:
+                await self._file.write(self._kept)
+
+    def facts(self, room_bytes: int | None) -> GrowthFacts | None:
+        """None until there are two samples."""
+        return None if self._latest is None else growth_between(self._kept[0], self._latest, room_bytes)
+
+    async def _bucket_sizes(self) -> dict[str, int]:
+        sizes = {}
+        for page in await self._meta.all_pages(ListBuckets()):
+            for bucket in page.buckets:
+                with suppress_refused("NoSuchBucket"):
+                    sizes[bucket.name] = (await self._meta.read(GetUsage(bucket.name))).usage.bytes
+        return sizes
+
+
+def kept_after(kept: list[Sample], new: Sample) -> list[Sample]:
+    """The samples to keep. The measurement begins anew with other drives, or if the clock was set back."""
+    kept = [one for one in kept if one.at_s < new.at_s and math.isclose(one.total, new.total, rel_tol=0.01)]
+    return kept if kept and new.at_s < kept[-1].at_s + KEPT_EVERY_S else [*kept, new][-KEPT_MAX:]
+
+
+def growth_between(old: Sample, new: Sample, room_bytes: int | None) -> GrowthFacts | None:
+    """None if the samples are too close."""
+    if (span_s := new.at_s - old.at_s) < SAMPLE_S:
+        return None
+    unlisted = min(old.buckets.values()) if len(old.buckets) == BUCKETS_MAX else 0
+    grown = {name: size - old.buckets.get(name, unlisted) for name, size in new.buckets.items()}
+    fastest = heapq.nlargest(NAMED_MAX, (name for name in grown if grown[name] > 0), key=grown.__getitem__)
+    per_s = (new.used - old.used) / span_s
+    full_in_s = int(room_bytes / per_s) if room_bytes is not None and room_bytes < per_s * FORECAST_S_MAX else None
+    buckets = {name: int(86400 * grown[name] / span_s) for name in fastest}
+    return GrowthFacts(int(span_s), int(86400 * per_s), full_in_s, buckets)

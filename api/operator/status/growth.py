@@ -1,0 +1,33 @@
+"""In the status: when the drives will be full at the recent rate, and which buckets grow (`api.operator.growth`)."""
+
+from api.http.counters import Row
+from api.operator.growth import Growth
+from api.operator.schema import GrowthFacts, StatusFacts
+from api.operator.status.report import Report
+from cluster.text import human_seconds
+
+WARNING_S = 14 * 86400
+"""Chosen: the time to get a drive."""
+
+_GROWTH: tuple[Row[GrowthFacts], ...] = (
+    ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),
+    ("trilith_full_in_seconds", "The time until the drives are full at that rate.", lambda one: one.full_in_s),
+)
+
+
+def report_growth(growth: Growth, facts: StatusFacts, report: Report) -> None:
+    """The facts must already have the usable space."""
+    facts.growth = found = growth.facts(_room_bytes(facts))
+    if found and found.full_in_s and found.full_in_s < WARNING_S:
+        text = f"the drives are full in about {human_seconds(found.full_in_s)} at the rate of the last"
+        report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
+    report.measure(_GROWTH, [found] if found else [])
+
+
+def _room_bytes(facts: StatusFacts) -> int | None:
+    """The free space that replicas can use. Zones of different sizes leave some of it unused."""
+    if facts.capacity is None or not all(one.state in ("ok", "full") for one in facts.chunkds):
+        return None
+    if facts.usable_bytes is None or not all(one.shares_disks for one in facts.classes[1:]):
+        return facts.capacity.bytes_free
+    return min(facts.capacity.bytes_free, facts.usable_bytes * facts.copies)

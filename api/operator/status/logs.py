@@ -1,0 +1,86 @@
+"""`GET /logs`: the logs of all hosts. Any chunk daemon or member of a host reads them, so this needs no quorum."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import msgspec
+import trio
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.http.timestamps import iso_time, parse_iso_ms
+from api.openapi.operations import described
+from api.operator.adapter import NO_STORE, request
+from api.operator.schema import HostFacts
+from api.operator.status.report import Survey
+from cluster.errors import UNDECODABLE, Refused, TrilithError
+from cluster.local.log_search import HostLog, LogFilter, LogPage
+from cluster.rpc.logs import SEARCH_S, send_logs
+from metaraft.protocol.messages import Method
+
+PARAMETERS = ("host", "process", "level", "text", "written_after", "requests", "limit", "cursor")
+
+type _Ends = dict[str, dict[str, int]]
+
+
+def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
+    """The route of the logs."""
+    blueprint = Blueprint("logs", __name__)
+
+    @blueprint.get("/logs")
+    @described(action="trilith:TraceRequests", returns=LogPage, query=PARAMETERS)
+    async def read_logs() -> ResponseReturnValue:
+        """The last lines in the logs of all hosts."""
+        query = request.parameters(*PARAMETERS)
+        wanted, ends = _parse(query)
+        return jsonify(await _read_page(await survey(), query.get("host"), wanted, ends)), NO_STORE
+
+    return blueprint
+
+
+def _parse(query: dict[str, str]) -> tuple[LogFilter, _Ends]:
+    """Raises Refused (InvalidArgument)."""
+    if (since_ms := parse_iso_ms(query.get("written_after", iso_time(0)))) is None or not 0 <= since_ms < 2**47:
+        raise Refused("InvalidArgument", "written_after must be a time such as 2026-03-01T09:30:00Z")
+    try:
+        wanted = msgspec.convert(query | {"since": iso_time(since_ms).removesuffix("Z")}, LogFilter, strict=False)
+        return wanted, msgspec.json.decode(query.get("cursor", "{}"), type=dict[str, dict[str, int]])
+    except UNDECODABLE as error:
+        raise Refused("InvalidArgument", f"a parameter is not valid: {error}") from error
+
+
+async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: _Ends) -> LogPage:
+    """Raises Refused (NoSuchHost, NoSuchNode)."""
+    page, hosts = LogPage([], False, []), [one for one in survey.facts.hosts if only in (None, one.name)]
+    if not hosts:
+        raise Refused("NoSuchHost", f"there is no host {only!r}; `trilith host list` names the hosts")
+    hosts = [one for one in hosts if wanted.process in (*one.members, *one.disks, *one.services)] or hosts
+
+    async def read(host: HostFacts) -> None:
+        found = await _read_host(survey, host, msgspec.structs.replace(wanted, after=ends.get(host.name, {})))
+        page.lines += [msgspec.structs.replace(line, host=host.name) for line in found.lines]
+        page.missing += [f"{host.name or 'this host'}: {reason}" for reason in found.unreadable]
+        page.more |= found.more
+        ends[host.name] = ends.get(host.name, {}) | found.ends
+
+    async with trio.open_nursery() as nursery:
+        for host in hosts:
+            nursery.start_soon(read, host)
+    if wanted.process and not page.missing and not any(ends.values()):
+        raise Refused("NoSuchNode", f"{wanted.process!r} has no log; `trilith status --all` names the processes")
+    lines, cursor = sorted(page.lines, key=lambda line: line.time), msgspec.json.encode(ends).decode()
+    return LogPage(lines[-wanted.limit :], page.more or len(lines) > wanted.limit, sorted(page.missing), cursor)
+
+
+async def _read_host(survey: Survey, host: HostFacts, wanted: LogFilter) -> HostLog:
+    deadline, reason = trio.current_time() + SEARCH_S + 1, "none of its disks and members responds"
+    slots = [one.slot for one in survey.facts.members if one.up and one.name in host.members]
+    calls: list[Callable[[bytes], Awaitable[bytes]]] = [
+        *(partial(node.logs, deadline=deadline) for node in survey.nodes.responding() if node.name in host.disks),
+        *(partial(survey.meta.channel(slot).call, Method.LOGS, deadline=deadline) for slot in slots),
+    ]
+    for call in [partial(send_logs, survey.config)] if host is survey.facts.own_host else calls:
+        try:
+            return msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
+        except TrilithError as error:
+            reason = "it runs an earlier release" if error.code == "NoSuchMethod" else error.message
+    return HostLog(unreadable=[reason])

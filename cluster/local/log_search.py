@@ -1,0 +1,155 @@
+"""Finds the newest lines that match a filter in the logs of this host. It reads each log backwards."""
+
+import errno
+import heapq
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import islice
+from pathlib import Path
+from typing import Annotated, Any, Literal, get_args
+
+import msgspec
+
+from cluster.config import Config
+from cluster.errors import UNDECODABLE
+from cluster.limits import KIB, MIB
+from cluster.work_folder import RUN_NAME
+
+type Level = Literal["info", "warning", "error"]
+
+LEVELS: tuple[Level, ...] = get_args(Level.__value__)
+
+LINES_MAX = 1000
+BYTES_MAX = 2 * MIB
+"""The limits of one host's result (chosen: it fits into a frame)."""
+
+_BLOCK_BYTES = 256 * KIB
+_TIME = re.compile(rb'"time": ?"([-0-9T:.Z]+)"')
+
+
+class LogFilter(msgspec.Struct, frozen=True):
+    """Selects the last `limit` lines of at least this `level` that contain `text`. `since` is a time in the form of the
+    log. The lines of requests need `requests` or a `text`. `after` is the `ends` of an earlier result."""
+
+    limit: Annotated[int, msgspec.Meta(ge=1, le=LINES_MAX)] = 100
+    level: Level = "info"
+    process: str = ""
+    text: str = ""
+    since: str = ""
+    requests: bool = False
+    after: dict[str, Annotated[int, msgspec.Meta(ge=0)]] = {}
+
+
+class LogLine(msgspec.Struct):
+    """A line of a log. A line that is not JSON, as in the report of a crash, is the `event` of an error."""
+
+    time: str
+    host: str
+    process: str
+    level: str
+    event: str
+    fields: dict[str, Any]
+
+
+class HostLog(msgspec.Struct):
+    """The `lines` of a host, the oldest first. With `more`, older lines match too. `ends` has the size of each log, and
+    `unreadable` the error of each log that could not be read."""
+
+    lines: list[LogLine] = []
+    more: bool = False
+    ends: dict[str, int] = {}
+    unreadable: list[str] = []
+
+
+class LogPage(msgspec.Struct):
+    """The `lines` of all hosts, the oldest first. With `more`, older lines match too. `missing` says which logs could
+    not be read. A request with the `cursor` gets only later lines."""
+
+    lines: list[LogLine]
+    more: bool
+    missing: list[str]
+    cursor: str = ""
+
+
+def search_logs(config: Config, wanted: LogFilter) -> HostLog:
+    """Blocking. Raises nothing."""
+    found, files = HostLog(), list[Path]()
+    for folder in sorted({Path(config.home, one) for one in (config.run, RUN_NAME)}):
+        try:
+            files += [folder / name for name in sorted(os.listdir(folder)) if name.endswith(".log")]
+        except OSError as error:
+            found.unreadable.append(f"{folder}: {error.strerror}")
+    if not files and not found.unreadable:
+        found.unreadable.append("there is no log file; without a supervisor, processes log to standard error")
+    if files and _is_read_only(files[0]):
+        found.unreadable.append(f"the drive of {files[0].parent} is read-only, so new lines are lost")
+    logs = [_matches(file, wanted, found) for file in files if wanted.process in ("", file.stem)]
+    newest, size = heapq.merge(*logs, key=lambda line: line.time, reverse=True), 0
+    for line in islice(newest, wanted.limit):
+        found.lines.insert(0, line)
+        if (size := size + len(msgspec.json.encode(line))) > BYTES_MAX:
+            break
+    found.more = next(newest, None) is not None
+    return found
+
+
+def _is_read_only(file: Path) -> bool:
+    try:
+        os.close(os.open(file, os.O_WRONLY))
+    except OSError as error:
+        return error.errno == errno.EROFS
+    return False
+
+
+def _matches(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLine]:
+    """The matching lines of a log and of its predecessor, the newest first. Notes the log's end or error in `found`."""
+    start = wanted.after.get(file.stem)
+    try:
+        found.ends[file.stem] = end = file.stat().st_size
+        reads_older = start is None or start > end  # a log that has shrunk was set aside
+        yield from _matches_between(file, 0 if reads_older else start or 0, end, wanted)
+        if reads_older and (older := file.with_suffix(".log.1")).exists():
+            yield from _matches_between(older, start or 0, older.stat().st_size, wanted)
+    except OSError as error:
+        found.unreadable.append(f"{file}: {error.strerror}")
+
+
+def _matches_between(file: Path, start: int, end: int, wanted: LogFilter) -> Iterator[LogLine]:
+    text, levels = wanted.text.encode(), (*LEVELS[LEVELS.index(wanted.level) :], "critical")
+    skips_requests = not (wanted.requests or text)
+    time = f"{datetime.fromtimestamp(file.stat().st_mtime, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+    for block in _blocks(file, start, end):
+        at = len(block)
+        for raw in reversed(block.splitlines(keepends=True)) if text in block else ():
+            at -= len(raw)
+            if (skips_requests and b'"event":"request"' in raw) or text not in raw or raw.isspace():
+                continue
+            dated = _TIME.search(block, at)  # a line without a time gets the time of the next line
+            line = _parse(raw, file.name.partition(".")[0], dated[1].decode() if dated else time)
+            if line.level in levels and line.time >= wanted.since:
+                yield line
+        if (first := _TIME.search(block)) and (time := first[1].decode()) < wanted.since:
+            return
+
+
+def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
+    """A range of a file from its end, in blocks of whole lines. Only a line that is longer than a block is cut."""
+    while end > start:
+        with file.open("rb") as log:
+            offset = log.seek(max(start, end - _BLOCK_BYTES))
+            block = log.read(end - offset)
+        cut = block.find(b"\n", 0, -1) + 1 if offset > start else 0
+        yield block[cut:]
+        end = offset + cut
+
+
+def _parse(raw: bytes, process: str, time: str) -> LogLine:
+    with suppress(KeyError, *UNDECODABLE):
+        fields = msgspec.json.decode(raw, type=dict[str, Any])
+        time, level, event = (str(fields.pop(name)) for name in ("time", "level", "event"))
+        own = {name: one for name, one in fields.items() if name != "role" and (name, one) != ("node", process)}
+        return LogLine(time, "", process, level, event, own)
+    return LogLine(time, "", process, "error", raw.decode(errors="replace").rstrip(), {})

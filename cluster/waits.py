@@ -1,0 +1,120 @@
+"""Measures what a process waits for: a processor, memory or a drive.
+
+Source: Documentation/scheduler/sched-stats.rst of Linux.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.disk import Disk
+from cluster.linux import resource
+from cluster.machine import is_memory_used_up
+
+WINDOW_S = 15.0
+"""The shortest time that a `Pressure` covers (chosen)."""
+
+FAULTS_PER_S_MIN = 5
+"""Fewer pages than these are read in any process that runs code for the first time (chosen)."""
+
+_SYNCS = 64
+_EXAMINED_S = 0.01  # reading the kernel's counters would slow a quicker sync
+_RECENT_S = 300.0
+
+
+class Pressure(msgspec.Struct, frozen=True, array_like=True):
+    """The shares of the time in which a thread ran and waited for a processor, and the pages a second that its process
+    has read from drives while memory was used up."""
+
+    running: float = 0.0
+    waiting: float = 0.0
+    faults_per_s: float = 0.0
+
+    @property
+    def lacks_processor(self) -> bool:
+        """The processes of a host wake each other, so some waiting is normal (chosen)."""
+        return self.waiting > max(0.2, self.running)
+
+
+class PressureGauge:
+    """Measures the thread that calls it."""
+
+    def __init__(self) -> None:
+        self._last: tuple[float, ...] = ()
+        self._pressure = Pressure()
+
+    def read(self) -> Pressure:
+        """The pressure in the last complete window. It is zero if the kernel has no such counters."""
+        now, last = time.monotonic(), self._last
+        if (not last or now >= last[0] + WINDOW_S) and (times := _processor_times()):
+            self._last = now, *times, resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+            if last:
+                _, running, waiting, faults = (
+                    (new - old) / (now - last[0]) for new, old in zip(self._last, last, strict=True)
+                )
+                self._pressure = Pressure(
+                    running, waiting, faults * (faults >= FAULTS_PER_S_MIN and is_memory_used_up())
+                )
+        return self._pressure
+
+
+class UsualSync(NamedTuple):
+    """The median duration of a sync, and of the time in which its thread runs or waits for a processor.
+
+    `drive_s` is the rest. Busy processors also delay the threads of the file system, but not each time. So `drive_s`
+    is taken from the quicker syncs.
+    """
+
+    whole_s: float = 0.0
+    processor_s: float = 0.0
+    drive_s: float = 0.0
+
+
+class SyncTimes:
+    """The durations of the recent syncs of one kind. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self.last_s = 0.0
+        self._ended_at = 0.0
+        self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
+
+    def usual(self) -> UsualSync:
+        """All zero unless enough recent syncs were timed."""
+        recent = self._recent.copy()
+        if len(recent) < _SYNCS // 2 or time.perf_counter() > self._ended_at + _RECENT_S:
+            return UsualSync()
+        whole, processor, drive = map(sorted, zip(*recent, strict=True))
+        return UsualSync(whole[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
+
+    def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
+        """Call `sync`, which takes the place of so many `shares`."""
+        before = _processor_times() if self.last_s > _EXAMINED_S else ()
+        began = time.perf_counter()
+        sync()
+        self._ended_at = ended = time.perf_counter()
+        self.last_s = took_s = (ended - began) / shares
+        processor_s = (sum(_processor_times() or before) - sum(before)) / shares if before else 0.0
+        self._recent.append((took_s, processor_s, max(0.0, took_s - processor_s)))
+
+
+class TimedDisk(Disk):
+    """Notes how long the syncs of data take."""
+
+    def __init__(self, times: SyncTimes) -> None:
+        self._times = times
+
+    def fdatasync(self, fd: int) -> None:
+        self._times.timed(partial(super().fdatasync, fd))
+
+
+def _processor_times() -> tuple[float, ...]:
+    """The seconds that this thread has run, and has waited for a processor. Empty if the kernel does not count them."""
+    try:
+        return tuple(int(word) / 1e9 for word in Path("/proc/thread-self/schedstat").read_bytes().split()[:2])
+    except OSError:
+        return ()

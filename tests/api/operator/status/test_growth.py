@@ -1,0 +1,35 @@
+"""The forecast of the space, and the buckets that grow."""
+
+import time
+
+import msgspec
+
+from api.operator.growth import Sample, growth_between, kept_after
+from api.operator.schema import GrowthFacts
+from tests.api.operator.status.watched import watched
+
+DAY_S = 86400
+
+
+def test_the_rate_is_that_of_about_the_last_day_on_the_same_drives():
+    kept = []
+    for hour in range(101):
+        used = 10 * max(0, hour - 48)
+        kept = kept_after(kept, last := Sample(3600 * hour, 10_000, used, {"logs": used // 2, "old": 999 - hour}))
+    assert growth_between(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
+    assert growth_between(last, Sample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
+    assert growth_between(last, last, 480) is None
+    for other in (Sample(0, 10_000, 0, {}), Sample(last.at_s, 20_000, 0, {})):
+        assert kept_after(kept, other) == [other]
+
+
+async def test_the_status_continues_the_samples_of_an_earlier_process():
+    async with watched(2) as w:
+        space, run = (await w.facts())["capacity"], w.cluster.config.path("run")
+        run.mkdir(exist_ok=True)
+        earlier = Sample(time.time() - DAY_S, space["bytes_total"], -space["bytes_total"], {})
+        (run / "api-1.growth.json").write_bytes(msgspec.json.encode([earlier]))
+        await w.cluster.apps.status.sample()
+        await w.shows(
+            "ok", 0, "the drives are full in about", "a day in the last 24 hours", "default: 9.8 KiB of objects"
+        )

@@ -1,0 +1,36 @@
+"""Equally slow syncs get different advice, by what their threads have waited for."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from cluster import waits
+from cluster.waits import Pressure, SyncTimes
+from metaraft.server.ready_loop import ReadyLoop
+from tests.api.operator.status.watched import watched
+
+
+def usual_sync(*rounds):
+    """Each round has the seconds of a sync at the drive and in the queue of a processor."""
+    times, spent = SyncTimes(), []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(waits, "time", SimpleNamespace(perf_counter=lambda: sum(map(sum, spent))))
+        patch.setattr(waits, "_processor_times", lambda: (0.0, sum(queued for _, queued in spent)))
+        for one in 40 * rounds:
+            times.timed(lambda one=one: spent.append(one))
+        return times.usual()
+
+
+async def test_the_advice_names_the_cause(monkeypatch):
+    table = [
+        (usual_sync((0.06, 0.0)), Pressure(), ["the drive of meta-1 needs 60 ms"]),
+        (usual_sync((0.002, 0.058), (0.03, 0.03)), Pressure(), ["the processors of this host are busy"]),
+        (usual_sync((0.06, 0.0)), Pressure(faults_per_s=90), ["this host lacks memory"]),
+        (usual_sync((0.06, 0.05)), Pressure(0.1, 0.8), ["a member needs an SSD", "are busy"]),
+        (usual_sync((0.002, 0.0)), Pressure(0.7, 0.3), []),
+    ]
+    async with watched(members=1, chunkds=1) as w:
+        for sync, w.cluster.apps.nodes.workers.pressure, expected in table:
+            monkeypatch.setattr(ReadyLoop, "usual_sync", sync)
+            texts = [one["text"] for one in (await w.facts())["findings"] if one["subject"] == "speed"]
+            assert all(part in text for part, text in zip(expected, texts, strict=True))
