@@ -9,8 +9,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import trio
 
 from api.client.endpoint import Access
+from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
 from cluster.ports import free_ports
 from cluster.process import start_time
@@ -18,6 +20,7 @@ from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.probe.mounted_drives import Drives
+from tests.probe.servers import trilith
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -224,6 +227,32 @@ def test_reads_go_on_when_file_systems_abort(drives, count):
             block_until(lambda: "serves, but" in server.output.read_text())
 
 
+@pytest.mark.parametrize("count", [1, 4])
+async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery):
+    def abort():
+        with server.running():
+            server.populate()
+            assert run("settings", "set", f"alerts.webhook={hook.url}").returncode == 0
+            block_until(lambda: "alerts" in str(server.status()["workers"]), retried=(OSError,))
+            with suppress(subprocess.CalledProcessError):
+                drives.remount("abort", folders[-1])
+            block_until(lambda: f"chunk-{count} is failed" in str(texts))
+            assert (server.probe("status"), server.probe("ready")) == (503, 503 if count == 1 else 200)
+            assert f"{count - 1} of {count} disk" in run("status").stdout
+            assert "does not mend its drive" in run("process", "restart", f"chunk-{count}", "--force").stdout
+            text = run("report", "-").stdout
+            assert "the file system has stopped" in text
+            assert ROOT[1] not in text
+            assert hook.url not in text
+
+    def run(*words):
+        return trilith(*words, "--dir", server.folders[0], enter=drives.enter)
+
+    server, texts = Server(drives, folders := mounted(drives, count, "ext4")), []
+    await nursery.start((hook := Webhook(lambda posted: texts.append(posted.json["text"]) or 200)).run)
+    await trio.to_thread.run_sync(abort)
+
+
 @contextmanager
 def writing(server):
     def write(number):
@@ -245,6 +274,7 @@ def test_the_only_drive_is_read_while_it_is_frozen(drives, kind):
         with writing(server), drives.frozen(folders[0]):
             server.check_reads()
             block_until(server.status, lambda found: "frozen or hangs" in str(found["reasons"]))
+            block_until(lambda: server.probe("ready") == server.probe("status") == 503)
             server.check_reads()
         server.wait_for_writes()
 

@@ -55,7 +55,7 @@ def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], rep
         return  # that slows the syncs and keeps the processors busy
     for member in survey.members:
         if member.name in host.members and member.sync_s > MEMBER_SYNC_S:
-            whole, part = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.0f} ms"
+            whole, part = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
             if member.drive_s > MEMBER_SYNC_S:
                 text = f"the drive of {member.name} needs {part} for a sync, which can slow all writes"
                 advise(f"{text}; a member needs an SSD", node=member.name)
@@ -66,4 +66,6 @@ def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], rep
             text = f"the drive of {node.name} needs {1000 * node.status.drive_s:.0f} ms for a sync"
             advise(f"{text}; it is overloaded or failing", node=node.name)
     if delays:
-        advise(f"the processors of {name} are busy: {', and '.join(delays)}; add cores, or move other programs away")
+        advise(
+            f"the processors of {name} are busy: {', and '.join(delays[:2])}; add cores, or move other programs away"
+        )

@@ -152,6 +152,7 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
         await meta.commit(ReportBackup("/b", (await meta.commit(start)).revision, BackupProgress(), ended=True))
         for command in (start, SetBackupSchedule("/b", BackupSchedule(86400))):
             await meta.commit(command)
+        await cluster.apps.status.sample()
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}
@@ -165,7 +166,8 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
                     for sample in family.samples:
                         found.setdefault(name, set()).update(sample.labels.keys() - {"le"})
     unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
-    unseen |= {"trilith_worker_error_timestamp_seconds"}
+    unseen |= {"trilith_worker_error_timestamp_seconds", "trilith_host_round_trip_seconds"}
+    unseen |= {"trilith_growth_bytes_per_day", "trilith_full_in_seconds"}
     assert found.keys() | unseen == described.keys()
     assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
 

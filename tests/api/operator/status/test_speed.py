@@ -23,7 +23,7 @@ def usual_sync(*rounds):
 
 async def test_the_advice_names_the_cause(monkeypatch):
     table = [
-        (usual_sync((0.06, 0.0)), Pressure(), ["the drive of meta-1 needs 60 ms"]),
+        (usual_sync((0.06, 0.0)), Pressure(), ["the drive of meta-1 needs 60.0 ms"]),
         (usual_sync((0.002, 0.058), (0.03, 0.03)), Pressure(), ["the processors of this host are busy"]),
         (usual_sync((0.06, 0.0)), Pressure(faults_per_s=90), ["this host lacks memory"]),
         (usual_sync((0.06, 0.05)), Pressure(0.1, 0.8), ["a member needs an SSD", "are busy"]),
