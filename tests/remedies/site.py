@@ -90,7 +90,7 @@ class Site:
         self.begin(*options, hosts=hosts, drives=drives, command=command, limits=limits, timings=timings)
         wait(self.status, lambda found: len({one["host"] for one in found.get("members", ())}) == min(3, hosts))
         self.wait_ok()
-        assert self.http.s3("PUT", "/files").status == 200
+        wait(lambda: self.servers[0].run("bucket", "add", "files", "--dir", self.folder)[0] == 0)
 
     def begin(self, *options, hosts=1, drives=1, command="server", limits=None, timings=None):
         """Type the commands of `start`, and do not wait."""

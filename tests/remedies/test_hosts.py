@@ -1,0 +1,177 @@
+"""The remedies for hosts, members, processes, certificates and settings."""
+
+import shutil
+import signal
+import time
+from datetime import UTC, datetime, timedelta
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from api import process
+from api.host_sync import turns
+from api.iam.ldap.directory import Directory
+from api.operator.status import edges, ldap
+from chaos.sim.machine.network import NETWORK
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
+from cluster.errors import Unavailable
+from cluster.local import public
+from metaraft.storage import database
+from tests.remedies.site import hang, mends, wait
+
+
+@mends("hosts", "is down", "up --detach")
+def test_a_host_has_lost_power(site):
+    site.start(hosts=3)
+    site.servers[2].cut_power()
+    site.put("k")
+    boot(site.servers[2].host)
+    site.follow()
+
+
+@mends("hosts", "does not have the address", "up --detach")
+def test_a_host_has_another_address(site):
+    site.start(hosts=3)
+    site.run("down")
+    host = NETWORK.hosts["192.0.2.99"] = NETWORK.hosts.pop(site.servers[0].host.address)
+    host.address = "192.0.2.99"
+    site.servers[0].type("up", site.folder)
+    site.follow(NEW_ADDRESS=host.address)
+
+
+@mends("members", "does not respond", "process restart")
+def test_a_member_hangs(site):
+    site.start(drives=3)
+    WORLD.send_signal(site.process("meta-2"), signal.SIGSTOP)
+    site.follow()
+
+
+@mends("members", "does not respond", "process restart")
+def test_the_only_member_hangs(site):
+    site.start()
+    WORLD.send_signal(site.process("meta-1"), signal.SIGSTOP)
+    site.follow()
+
+
+@mends("members", "is corrupt", "member replace")
+def test_a_member_differs_from_the_others(site):
+    site.start(command="up", drives=3)
+    victim = site.process("meta-2" if site.status()["leader"] == "meta-1" else "meta-1")
+    usual = database.hash_bytes
+    database.hash_bytes = lambda value: usual(value ^ (WORLD.process is victim))
+    wait(lambda: site.put("k") and site.status()["reasons"])
+    site.follow("--yes")
+
+
+@mends("services", "is down", "process restart")
+def test_a_steward_hangs(site):
+    site.start()
+    WORLD.send_signal(site.process("steward-1"), signal.SIGSTOP)
+    site.follow()
+
+
+@mends("services", "a change of settings is stalled", "settings list")
+def test_a_setting_keeps_an_api_process_from_serving(site):
+    turns.STALLED_S, note_healthy = 10, process._note_healthy
+    site.start("--apis=2")
+    process._note_healthy = hang
+    site.run("settings", "set", "s3.sigv2=false")
+    assert "s3.sigv2" in site.follow()
+    process._note_healthy = note_healthy
+    site.run("settings", "remove", "s3.sigv2")
+
+
+@mends("host_sync", "cannot apply", "settings list")
+def test_a_host_cannot_store_a_setting(site):
+    site.start(hosts=3)
+    (obstacle := site.servers[2].folder / "cluster.toml.new").mkdir()
+    site.servers[0].run("settings", "set", "s3.sigv2=false", "--dir", site.folder)
+    assert "s3.sigv2" not in site.follow()
+    obstacle.rmdir()
+
+
+@mends("workers", "has failed", "logs")
+def test_the_audit_log_cannot_be_written(site):
+    site.start()
+    time.sleep(2)
+    shutil.rmtree(site.folder / "audit")
+    (site.folder / "audit").touch()
+    wait(lambda: site.put("k") and site.status()["reasons"])
+    assert "File exists" in site.follow()
+    (site.folder / "audit").unlink()
+    site.put("k")
+
+
+def expire(file):
+    """Replace a certificate by one for the same key that has just ended."""
+    old, now = x509.load_pem_x509_certificate(file.read_bytes()), datetime.fromtimestamp(time.time(), UTC)
+    builder = x509.CertificateBuilder(
+        old.issuer, old.subject, old.public_key(), 1, now - timedelta(1), now, [*old.extensions]
+    )
+    file.write_bytes(builder.sign(ec.generate_private_key(ec.SECP256R1()), SHA256()).public_bytes(Encoding.PEM))
+
+
+@mends("certificates", "has expired", "process cert")
+def test_the_certificate_of_a_node_has_expired(site):
+    site.start("--transport=tcp", "--members=1", command="up")
+    expire(site.folder / "tls/chunk-1.pem")
+    site.follow()
+
+
+@mends("certificates", "has expired", "certificate renew")
+def test_the_clusters_own_certificate_has_expired(site):
+    site.start("--members=1", command="up")
+    site.run("certificate", "renew", "s3.example.com")
+    time.sleep(10)
+    expire(site.folder / "tls" / public.CERTIFICATE)
+    site.follow()
+
+
+@mends("certificates", "has expired", "certificate set")
+def test_a_certificate_from_elsewhere_has_expired(site):
+    site.start("--members=1", command="up")
+    site.run("certificate", "renew", "s3.example.com")
+    files = [site.file(name, (site.folder / "tls" / name).read_text()) for name in (public.CERTIFICATE, public.KEY)]
+    site.run("certificate", "set", *files)
+    time.sleep(10)
+    expire(site.folder / "tls" / public.CERTIFICATE)
+    site.follow(CERTIFICATE=files[0], KEY=files[1])
+
+
+@mends("edges", "the edge", "edge remove")
+def test_an_edge_never_reports(site):
+    edges.STALLED_S = 5
+    site.start()
+    site.run("edge", "add", "near", "--origin", "https://192.0.2.50:9000")
+    site.follow()
+
+
+def use_directory(site, policy):
+    """The simulator has no LDAP server, so the directory works if this host has its password."""
+
+    def check(_directory, url):
+        if not (site.folder / "password").exists():
+            raise Unavailable("LdapUnavailable", f"{url} cannot be used")
+
+    ldap.FRESH_S, Directory.check = 5, check
+    site.start()
+    keys = 'urls = ["ldaps://192.0.2.50"]\nuser_bases = ["dc=a"]\nbind_dn = "cn=a"\nbind_password_file = "password"'
+    site.run("settings", "set", "--file", site.file("ldap", f'[ldap]\n{keys}\npolicies = {{"cn=a" = ["{policy}"]}}'))
+
+
+@mends("ldap", "which does not exist", "policy list")
+def test_a_group_of_the_directory_has_a_misspelt_policy(site):
+    use_directory(site, "ClusterReadOnyl")
+    (site.folder / "password").write_text("secret")
+    assert "ClusterReadOnly" in site.follow()
+    site.run("settings", "set", 'ldap.policies={"cn=a" = ["ClusterReadOnly"]}')
+
+
+@mends("ldap", "cannot be used", "ldap test")
+def test_the_directory_cannot_be_used(site):
+    use_directory(site, "ClusterReadOnly")
+    assert "cannot be used" in site.follow(code=5)
+    (site.folder / "password").write_text("secret")
