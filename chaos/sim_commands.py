@@ -266,7 +266,13 @@ voters = _simulation(
 @click.command()
 @click.option("--seed", type=click.IntRange(min=0), help="A single seed.")
 @click.option("--seeds", metavar="K|A-B", help="So many fresh seeds, or a range (default: 3 fresh seeds).")
-@click.option("--seconds", default=simulate_whole.FAULTS_S, show_default=True, help="Virtual seconds with faults.")
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0),
+    default=simulate_whole.FAULTS_S,
+    show_default=True,
+    help="Virtual seconds with faults.",
+)
 @click.option(
     "--with",
     "choices",

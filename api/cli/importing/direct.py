@@ -14,6 +14,9 @@ from cluster.errors import Refused
 VERIFIED = "x-trilith-verified"
 """The header of an `Answer` whose pieces the source verifies itself, for example by the tags of a cipher."""
 
+BY_SHARDS = "by shards"
+"""Its value if each shard matches its hash, but nothing shows that they are joined rightly. The report counts these."""
+
 
 class DirectClient(S3Client, ListsItself):
     """Reads the files of a stopped MinIO for one thread."""

@@ -49,6 +49,7 @@ class UserPlan:
         self.keys: dict[str, PlannedKey] = {}
         self.losses = dict(export.unreadable)
         self.notes: dict[str, str] = {}
+        self.of_other_roots: dict[str, str] = {}  # the parent of each key that is left out for that reason
         self.stand_ins = ldap_stand_ins(export)
         self.claimed: dict[str, tuple[str, ...]] = {}  # the policies from an issuer, by stand-in
         self._plan_policies()
@@ -121,6 +122,7 @@ class UserPlan:
         if of_root and key.parent != self._root_user:
             why = f"its user {key.parent} is neither a user nor the root user {self._root_user}"
             self.notes[f"key {name}"] = f"it does not work in MinIO either: {why}"
+            self.of_other_roots[name] = key.parent
             return
         if name in self.export.users:
             raise Refused("KeyExists", "a user has the same name")

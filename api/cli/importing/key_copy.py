@@ -25,7 +25,7 @@ from api.cli.importing.listing import NULL, Version, Versions, list_copies, vers
 from api.cli.importing.locks import lock_of
 from api.cli.importing.metadata import differing_tags
 from api.cli.importing.record import Record
-from api.cli.importing.report import Report
+from api.cli.importing.report import Report, with_advice
 from api.cli.importing.source import is_from_source
 from api.cli.importing.transfer import Copied, Stores, Transfer, changes
 from api.client.http import status_of
@@ -181,7 +181,7 @@ class KeyCopier:
                 if self._is_final(error, number, stores):
                     self.unsettle(key)
                     return self.report.add_failed(
-                        f"{self.inventory.bucket}/{key}", f"{error.code}: {about}{error.message}"
+                        f"{self.inventory.bucket}/{key}", f"{error.code}: {about}{with_advice(error.message)}"
                     )
         raise AssertionError("the last error is final")
 

@@ -64,7 +64,7 @@ def minio(
         raise click.UsageError("--operator-endpoint needs --endpoint")
     volume, buckets = Volume(_expanded(folders), os.environ), tuple(dict.fromkeys(buckets))
     if unknown := {*buckets}.difference(volume.buckets()):
-        raise Refused("NoSuchBucket", f"MinIO's folders have no bucket {min(unknown)!r}")
+        raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
     options = Options(jobs=jobs, tags=tags)
     if plan:
         planned = plan_import(source_of(volume), _maybe_find(directory, endpoint), buckets, options)

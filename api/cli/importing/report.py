@@ -22,6 +22,12 @@ _RATE_S = 30.0
 """The rate is averaged over about this many seconds."""
 
 
+def with_advice(message: str) -> str:
+    """The message of an error. By default only the root key may use a new key, which would lock the readers out."""
+    more = "; with `--for '*'` all users may use it, as in MinIO" if "trilith kms add" in message else ""
+    return message + more
+
+
 @dataclass(slots=True)
 class Names:
     """Objects with a reason each."""
@@ -230,7 +236,7 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
     """One line of progress."""
     done, done_bytes = report.equal + report.copied, report.equal_bytes + report.copied_bytes
     objects_per_s, bytes_per_s = rates
-    of_all = f" of {total.objects:,}" if total.is_known else ""
+    of_all = f" of {total.objects:,}" if total.is_known and done <= total.objects else ""
     text = (
         f"{done:,}{of_all} objects, {human_bytes(done_bytes)}; {objects_per_s:.0f}/s, {human_bytes(int(bytes_per_s))}/s"
     )

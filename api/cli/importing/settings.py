@@ -21,6 +21,7 @@ from api.access.policies.public_access import is_public
 from api.cli.importing import behaviour, lifecycle
 from api.cli.importing.inventory_configurations import copy_inventories
 from api.cli.importing.record import CopiedSetting, Record
+from api.cli.importing.report import with_advice
 from api.cli.importing.source_settings import (
     BLOCK,
     GROUPS,
@@ -151,7 +152,7 @@ class Settings:
                 else:
                     why = self._withdraw(bucket, name) if setting.withdrawn else self._outlasting(bucket, name)
             except Refused as error:
-                why = reason_of(error)
+                why = with_advice(reason_of(error))
             if why:
                 yield f"{bucket}: {setting.title}: {why}"
         if found.acl is not None:
@@ -394,5 +395,7 @@ def _value(name: str, document: bytes) -> str:
 
 
 def _element_value(node: xml.Node) -> str:
+    if node.name == "KMSMasterKeyID":  # each store has its own form of the ARN
+        return f"{node.name}({quote(node.text.replace('/', ':').rpartition(':')[2])})"
     inner = " ".join(sorted(map(_element_value, node.children))) if node.children else quote(node.text)
     return f"{node.name}({inner})"

@@ -183,7 +183,7 @@ class Transfer:
         first, etag = self._get(), self.version.etag
         self._read_checksum(first.headers, in_parts=False)
         is_md5 = bool(_MD5.fullmatch(etag)) and "kms" not in first.headers.get(ENCRYPTION, "") and not self.opaque_etags
-        is_verified = is_md5 or self._checksum is not None or VERIFIED in first.headers
+        is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED) == "true"
         expected = etag
         if not is_md5:
             expected = _read(first)
@@ -332,7 +332,7 @@ class Transfer:
             except Corrupt:
                 self._abort(source)
                 raise
-        is_verified = is_equal or is_md5 or VERIFIED in first.headers
+        is_verified = is_equal or is_md5 or first.headers.get(VERIFIED) == "true"
         if not is_equal and not parts[0].query and _IN_PARTS.fullmatch(self.version.etag):
             lost.append("the sizes of parts")
         etag = (self.original and self.original.etag) or etag

@@ -7,7 +7,7 @@ from functools import cache, lru_cache
 from typing import Any
 from urllib.parse import unquote
 
-from api.cli.importing.direct import VERIFIED, Answer, DirectClient, refused_answer
+from api.cli.importing.direct import BY_SHARDS, VERIFIED, Answer, DirectClient, refused_answer
 from api.cli.importing.listing import Version
 from api.cli.importing.minio_drives.frames import Cursor
 from api.cli.importing.minio_drives.listed import Listings, listed
@@ -160,8 +160,10 @@ class _Reading:
             "x-amz-version-id": found.stored.id,
             "x-amz-tagging-count": str(len(found.tags)),
         }
-        if (found.verifies_itself and not found.has_md5) or (self._check == Check.HASHES and self._may_be_opaque):
+        if found.verifies_itself and not found.has_md5:
             headers[VERIFIED] = "true"
+        elif self._check == Check.HASHES and self._may_be_opaque:
+            headers[VERIFIED] = "true" if found.verifies_itself else BY_SHARDS
         return headers
 
     def _range(self, start: int, stop: int) -> Iterator[bytes]:

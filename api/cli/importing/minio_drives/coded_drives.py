@@ -95,7 +95,7 @@ class _Set:
     """The drives that have the shards of the same keys."""
 
     def __init__(self, folders: Sequence[Path | None], layout: Layout) -> None:
-        self.present = [Drive(folder) for folder in folders if folder is not None]
+        self.present = {Drive(folder): place for place, folder in enumerate(folders) if folder is not None}
         self._complete = [drive for drive in self.present if drive.folder not in layout.healing]
         self._size = len(folders)
 
@@ -119,9 +119,9 @@ class _Set:
         """The versions in a folder. The key's name is left empty."""
         votes: dict[str, _Votes] = {}
         faults: dict[Drive, str] = {}
-        for drive in self.present:
+        for drive, place in self.present.items():
             try:
-                for version, shard in _read(drive, path):
+                for version, shard in _read(drive, place, path):
                     states = votes.setdefault(version.id, [])
                     if not (shards := next((shards for state, shards in states if state == version), [])):
                         states.append((version, shards))
@@ -162,11 +162,11 @@ def _content(version: StoredVersion) -> object:
     return version.modified_ns, version.data_folder, version.parts, version.coding
 
 
-def _read(drive: Drive, path: str) -> Iterator[tuple[StoredVersion, Shard]]:
+def _read(drive: Drive, place: int, path: str) -> Iterator[tuple[StoredVersion, Shard]]:
     """The versions on one drive, each id once. Raises OSError, also for a damaged file."""
     try:
         with drive.open(meta := f"{path}/{_META}") as file:
-            entries = xl_meta.parse(file)
+            entries = xl_meta.parse(file, place)
     except Corrupt as error:
         raise OSError(0, error.message, drive.folder / path / _META) from error
     except ABSENT:

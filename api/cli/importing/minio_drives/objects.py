@@ -43,6 +43,9 @@ _CHECKSUMS = {2: ("sha256", 32), 4: ("sha1", 20), 8: ("crc32", 4), 16: ("crc32c"
 _IN_TRAILER, _OF_UPLOAD, _WITH_PARTS, _FULL_OBJECT = 1, 64, 128, 512
 """The bits in the type of a checksum."""
 
+_SEALED = 0x20
+"""The first byte of a sealed checksum."""
+
 _SHOWN = (
     *("content-type", "content-language", "content-encoding", "content-disposition", "cache-control", "expires"),
     *("x-amz-meta-", "x-amz-object-lock-", "x-amz-storage-class", "x-amz-website-redirect-location"),
@@ -181,10 +184,15 @@ class Object:
         return etag
 
     def _checksum(self) -> dict[str, str]:
-        """The headers of the checksum that the client has sent."""
-        if not (raw := self.stored.internal.get("crc")):
+        """The headers of the checksum that the client has sent. A copy keeps the checksum as its source has sealed
+        it, or has not. MinIO then shows no checksum."""
+        raw = self.stored.internal.get("crc", b"")
+        try:
+            kind, rest = _varint(unseal(self._key, b"object-checksum", raw) if raw and self.is_encrypted else raw)
+        except ValueError:
             return {}
-        kind, rest = _varint(unseal(self._key, b"object-checksum", raw) if self.is_encrypted else raw)
+        if kind == _SEALED:
+            return {}
         if (known := _CHECKSUMS.get(kind & ~(_IN_TRAILER | _OF_UPLOAD | _WITH_PARTS | _FULL_OBJECT))) is None:
             raise ValueError(f"its checksum has the unknown type {kind}")
         name, size = known

@@ -109,6 +109,10 @@ def survey(
         found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
         for what, reason in plan.losses.items():
             found.losses.add(what, reason)
+        if not any(key.of_root for key in plan.keys.values()):  # nothing shows that MINIO_ROOT_USER is right
+            for name, parent in plan.of_other_roots.items():
+                remedy = "if that is MinIO's current root user, correct MINIO_ROOT_USER; otherwise the key is dead"
+                found.losses.add(f"key {name}", f"it belongs to {parent}; {remedy}")
     return found
 
 

@@ -46,14 +46,14 @@ class _Object(_Marker, kw_only=True, forbid_unknown_fields=True):
     data: Annotated[int, Meta(ge=1, le=SET_DRIVES_MAX)] = field(name="EcM")
     parity: Annotated[int, Meta(ge=0, le=SET_DRIVES_MAX)] = field(name="EcN")
     block_bytes: Annotated[int, Meta(ge=MIB, le=_BLOCK_BYTES_MAX)] = field(name="EcBSize")
-    shard: int = field(name="EcIndex")
+    distribution: list[int] = field(name="EcDist")
     hash: int = field(name="CSumAlgo")
     numbers: list[Annotated[int, Meta(ge=0, le=PARTS_MAX)]] = field(name="PartNums")
     stored_sizes: list[_Natural] = field(name="PartSizes")
     sizes: list[int] | None = field(name="PartASizes", default=None)
     stored_bytes: int = field(name="Size")
     metadata: dict[str, Raw] | None = field(name="MetaUsr", default=None)  # a value need not be UTF-8
-    distribution: Raw = field(name="EcDist", default=Raw())
+    shard: int = field(name="EcIndex", default=0)  # wrong after a copy of an object onto itself
     part_etags: Raw = field(name="PartETags", default=Raw())
     part_indexes: Raw = field(name="PartIdx", default=Raw())
 
@@ -79,12 +79,15 @@ class Entry(NamedTuple):
     offset: int | None
 
 
-def parse(file: BinaryIO) -> list[Entry]:
-    """The versions in the file, the newest first. Raises Corrupt (BadMetadata) and OSError."""
+def parse(file: BinaryIO, place: int = 0) -> list[Entry]:
+    """The versions in the file, the newest first. `place` is the drive's index in its set.
+
+    Raises Corrupt (BadMetadata) and OSError.
+    """
     try:
         bodies = _bodies(file)
         offsets = _inline_offsets(file, len(bodies))
-        return [_entry(body, offsets) for body in bodies]
+        return [_entry(body, offsets, place) for body in bodies]
     except (*UNDECODABLE, ValueError) as error:
         raise Corrupt("BadMetadata", str(error)[:200]) from None
 
@@ -137,7 +140,7 @@ def _number(file: BinaryIO, tags: dict[int, int], short: range = range(0)) -> in
     raise ValueError("it is cut off or damaged")
 
 
-def _entry(body: _Body, offsets: dict[str, int]) -> Entry:
+def _entry(body: _Body, offsets: dict[str, int], place: int) -> Entry:
     if (found := {1: body.content, 2: body.marker}.get(body.kind)) is None:
         if body.kind != 3:
             raise ValueError(f"a version has the unknown type {body.kind}")
@@ -148,14 +151,14 @@ def _entry(body: _Body, offsets: dict[str, int]) -> Entry:
         return Entry(StoredVersion(version_id, found.modified_ns, True, *split_metadata(entries)), 0, None)
     if (found.code, found.hash) != (1, 1):
         raise ValueError(f"a version has the unknown algorithms EcAlgo {found.code}, CSumAlgo {found.hash}")
-    if not 1 <= found.shard <= found.data + found.parity:
-        raise ValueError(f"a version has shard {found.shard} of {found.data + found.parity}")
+    if sorted(found.distribution) != [*range(1, found.data + found.parity + 1)] or place >= len(found.distribution):
+        raise ValueError(f"a version does not give each drive one of its {found.data + found.parity} shards")
     entries += [(name, _string(value)) for name, value in (found.metadata or {}).items()]
     coding, folder = Coding(found.data, found.parity, found.block_bytes), _uuid(found.data_folder)
     metadata, internal = split_metadata(entries)
     version = StoredVersion(version_id, found.modified_ns, False, metadata, internal, _parts(found), coding, folder)
     offset = offsets.get(version_id, offsets.get(folder)) if len(version.parts) == 1 else None
-    return Entry(version, found.shard - 1, offset)
+    return Entry(version, found.distribution[place] - 1, offset)
 
 
 def _parts(found: _Object) -> tuple[Part, ...]:

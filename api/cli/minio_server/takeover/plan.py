@@ -48,7 +48,7 @@ class Space:
     def __str__(self) -> str:
         names = ", ".join(str(outer_folder(one)) for one in self.folders)
         needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
-        return f"{needed} needed and {free} free in {names}, of which {reserve} stay in reserve"
+        return f"{needed} needed and {free} free in {names}, where {reserve} must stay free"
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:

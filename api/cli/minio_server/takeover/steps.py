@@ -178,6 +178,7 @@ class Takeover:
                 raise _Copied(self._copy_once(config, endpoints))
             except (Unavailable, OutcomeUnknown) as error:
                 if status_of(error) == "507":
+                    error.message += "; make room, and the next start continues the copy"
                     raise
                 time.sleep(_RETRY_S)
                 say(f"continuing after an error: {error.message}")
@@ -211,7 +212,7 @@ class Takeover:
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
         if outcome.unverified:
-            notes.append(f"MinIO has no checksum by which to verify {plural(outcome.unverified, 'version')}")
+            notes.append(f"no ETag or checksum verifies the whole content of {plural(outcome.unverified, 'version')}")
         text = _say_all(section("notes:", notes), describe_losses(losses))
         require_accepted(losses)
         for one in (one for one in folders.own if text and not one.problem):
