@@ -100,6 +100,7 @@ def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, at
 def test_a_refused_plan_writes_nothing(volume, monkeypatch):
     said = volume.start(1, MINIO_KMS_SECRET_KEY=None, TRILITH_ACCEPT_LOSSES="1")
     assert re.search(r"secret/kms: .*WouldLoseData", said, re.DOTALL)
+    assert "key of-root: it belongs to old-root; if that is" in volume.start(1, MINIO_ROOT_USER="mistyped")
     usage = shutil.disk_usage("/")._replace(total=2**30, free=270 * 2**20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     assert "NoRoom" in volume.start(1)
