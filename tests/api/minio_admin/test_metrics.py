@@ -3,14 +3,17 @@
 import hmac
 import json
 from base64 import urlsafe_b64encode
+from copy import replace
 
 import pytest
 
 from api.minio_admin import scrapes
+from api.minio_admin.metrics import Reading, render
 from cluster.config import MetricsConfig
 from tests.api.minio_admin.client import PASSWORD, Admin
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.polling import until
+from tests.steady import skip_idle_time
 
 
 def token(key=ACCESS, secret=SECRET, alg="HS512", **claims):
@@ -68,3 +71,15 @@ async def test_public_metrics_show_usage_and_lost_drives(monkeypatch):
                 return old == new == [*expected]
 
             await until(is_shown)
+
+
+async def test_without_a_quorum_the_job_stays_up_and_shows_no_health_and_no_usage():
+    async with running_cluster() as cluster:
+        skip_idle_time()
+        await cluster.stop("meta-1")
+        response = await cluster.call("GET", "/minio/metrics/v3", b"", {"authorization": f"Bearer {token()}"}, key=None)
+        assert b"minio_cluster_erasure_set_overall_health 0.0\n" in response.body
+        assert b"_usage_" not in response.body
+        status = await cluster.apps.status.read()
+        status.hosts.append(replace(status.hosts[0], name="other", state="down"))
+        assert "minio_cluster_health_nodes_offline_count 1.0\n" in render("/minio/metrics/v3", Reading(status, {}, []))

@@ -1,7 +1,5 @@
 """After `import iam` and `import s3` from a real MinIO, clients see the same in both stores, also with `--follow`."""
 
-import subprocess
-
 import pytest
 
 from api.cli.importing.inventory import Inventory
@@ -36,7 +34,6 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
         put(old, "/secret/kms-folder/", headers={SSE: "aws:kms", f"{SSE}-aws-kms-key-id": KEY_NAME})
         put(old, "/run/odd", b"1", {"x-amz-meta-a$b": "no name of XML"})
         (tmp_path / "iam.zip").write_bytes(old.must("GET", "/minio/admin/v3/export-iam").body)
-        subprocess.run([*TRILITH, "kms", "add", KEY_NAME, "--for", "*", "--dir", cluster], check=True)
         run_import(cluster, "iam", tmp_path / "iam.zip")
         assert run_import(cluster, "s3", old.url)["not_copied"] == []
         assert_equal()
