@@ -1,4 +1,4 @@
-"""What reaches the webhook of a whole cluster, and when. Also the logs and the advice of three hosts."""
+"""What reaches the webhook of a whole cluster, and when. Also the logs and the advice of such a cluster."""
 
 import time
 
@@ -6,6 +6,7 @@ import pytest
 
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
 from cluster.limits import MIB
 from tests.remedies.site import Site, wait
 
@@ -117,3 +118,17 @@ def test_a_joining_host_gets_no_command_and_a_slow_link_is_told_from_a_slow_driv
     drive, link = advice()
     assert "a member needs an SSD" in drive
     assert f"to {site.servers[2].host.address} is slow" in link
+
+
+def test_a_refilled_folder_gets_no_command_and_a_frozen_disk_does_not_count():
+    (site := Site()).start(drives=4)
+    site.put("k")
+    with site.stopped():
+        site.servers[0].drives[1].erase()
+    found = wait(site.status, lambda found: "is being made anew" in str(found["reasons"]))
+    assert not [one for one in found["findings"] if one["severity"] == "degraded" and one["command"]]
+    site.wait_ok()
+    site.servers[0].drives[3].frozen_until = WORLD.now + 30
+    wait(lambda: site.put("k") and "chunk-4 is read only: its drive is frozen" in str(site.status()["reasons"]))
+    assert b"3 of 4 disks" in site.servers[0].run("status", site.folder)[1]
+    site.wait_ok()

@@ -1,0 +1,343 @@
+"""The remedies for disks, replicas and mirrors, and for a restore."""
+
+import errno
+import shutil
+import signal
+import subprocess
+import sys
+import time
+
+from api.cli.local.folders import folder
+from api.operator.status import garbage, report
+from api.steward.repair.repair import Repair
+from chaos.sim.machine.drives import TOTAL_BYTES
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
+from chunkd.protocol.client import ChunkClient
+from chunkd.store.compaction import Compaction
+from chunkd.store.store import Store
+from cluster.errors import Unavailable
+from cluster.limits import MIB
+from tests.remedies.site import OPEN, mends, wait
+from tests.replicas import replicas_below
+
+NEARLY_FULL = 1200 * MIB
+QUICK_GARBAGE = {"horizon_s": 4, "renew_s": 1, "trash_s": 0, "compacted_pack_s": 0}
+
+
+def start(site, drives=3, **options):
+    """One member, and a disk on each drive. Nothing is replaced without a command. Returns the drives."""
+    site.start("--members=1", command="up", drives=drives, **options)
+    site.put("k", MIB)
+    time.sleep(2)
+    return site.servers[0].drives
+
+
+def new_folder(site):
+    return site.new_drive("new").folder / "disk"
+
+
+@mends("disks", "is down", "process restart")
+def test_a_daemon_hangs(site):
+    start(site)
+    WORLD.send_signal(site.process("chunk-3"), signal.SIGSTOP)
+    site.follow()
+
+
+@mends("disks", "is down", "process restart")
+def test_the_only_daemon_hangs(site):
+    site.start()
+    WORLD.send_signal(site.process("chunk-1"), signal.SIGSTOP)
+    site.follow()
+
+
+@mends("disks", "Mount the drive again", "disk replace")
+def test_a_drive_is_changed(site):
+    start(site)[2].erase()
+    site.follow()
+
+
+@mends("disks", "is failed", "process stop")
+def test_a_drive_fails_and_is_changed(site):
+    drive = start(site)[2]
+    drive.failing_syncs = 1000
+    site.put("later", MIB)
+    site.follow()
+    drive.failing_syncs = 0
+    drive.erase()
+    site.follow(finding=site.problem("is down", "disk replace"))
+
+
+@mends("disks", "is failed", "process stop")
+def test_two_drives_fail_and_are_repaired(site):
+    drives = start(site)
+    drives[1].failing_syncs = drives[2].failing_syncs = 1000
+    site.http.s3("PUT", "/files/later", bytes(MIB))
+    time.sleep(3)
+    for drive in drives[1:]:
+        site.follow()
+        drive.failing_syncs = 0
+        site.follow(finding=site.problem("is down", "process restart"))
+
+
+@mends("disks", "is new disk", "disk replace")
+def test_a_daemon_has_a_disk_that_is_not_in_use(site):
+    start(site)[2].erase()
+    site.problem("is down", "disk replace")
+    words = "-m", "chunkd", "--config", site.folder / "cluster.toml", "--node", "chunk-3", "--prepare"
+    assert subprocess.Popen([sys.executable, *words], host=site.servers[0].host).wait() == 0
+    site.follow()
+
+
+@mends("disks", "is full", "disk add")
+def test_a_disk_is_full(site):
+    drive = start(site, limits={"disk_reserve_bytes": 0}, timings={"horizon_full_s": 8})[2]
+    for number in range(16):
+        site.put(number, MIB)
+    drive.free_bytes = 7 * MIB
+    site.follow(NEW_FOLDER=new_folder(site))
+
+
+@mends("folders", "looks like a mount point", "disk replace")
+def test_a_folder_of_a_server_is_an_empty_mount_point(site):
+    site.start(drives=4)
+    site.put("k")
+    (server := site.servers[0]).cut_power()
+    server.drives[3].erase()
+    folder.is_mount_point = lambda path: path != server.drives[3].folder
+    folder.depth_of = lambda path: int(path == server.drives[3].folder)
+    boot(server.host)
+    site.launch(server)
+    site.follow()
+
+
+@mends("packs", "cannot free the space", "process restart")
+def test_a_pack_could_not_be_compacted(site):
+    site.start(timings=QUICK_GARBAGE)
+    site.fail_in("chunk-1", Compaction, "_begin", OSError(errno.EIO, "Input/output error"))
+    site.put("k")
+    site.http.s3("DELETE", "/files/k")
+    site.servers[0].drives[0].free_bytes = NEARLY_FULL
+    site.follow()
+
+
+@mends("garbage", "garbage collection is behind", "disk list")
+def test_garbage_waits_for_a_disk(site):
+    garbage.BEHIND_S = 5
+    start(site, timings=QUICK_GARBAGE)[1].free_bytes = NEARLY_FULL
+    site.fail_in("chunk-3", Store, "delete", OSError(errno.EIO, "Input/output error"))
+    site.http.s3("DELETE", "/files/k")
+    assert "waits for chunk-3" in site.problem()["text"]
+    assert "chunk-3" in site.follow()
+    site.run("process", "restart", "chunk-3")
+
+
+# ---- replicas
+
+
+def damage(site, drives):
+    for drive in drives:
+        replicas_below(drive.folder)[-1].zero()
+    site.run("check", "--read", code=8)
+
+
+@mends("replicas", "no replica", "check")
+def test_an_object_is_lost(site):
+    site.start()
+    body = site.put("k", MIB)
+    damage(site, site.servers[0].drives)
+    assert "files/k" in site.follow(code=8)
+    site.http.s3("PUT", "/files/k", body)
+
+
+def without_steward(site, cause):
+    """The command must make the replicas itself."""
+    site.run("process", "stop", "steward-1")
+    cause()
+    site.follow()
+    site.run("check", "--read")
+    site.run("process", "start", "steward-1")
+
+
+@mends("replicas", "too few", "check --repair")
+def test_a_replica_is_corrupt(site):
+    drives = start(site)
+    without_steward(site, lambda: damage(site, drives[2:]))
+
+
+@mends("replicas", "too few", "disk add")
+def test_there_are_fewer_disks_than_copies(site):
+    start(site)[2].erase()
+    site.problem("is down", "disk replace")
+    site.run("disk", "remove", "chunk-3", "--yes")
+    site.follow(NEW_FOLDER=new_folder(site))
+
+
+@mends("replicas", "has not counted them yet", "check --repair")
+def test_a_replaced_disk_is_empty(site):
+    start(site)[2].erase()
+    without_steward(site, lambda: site.follow(finding=site.problem("is down", "disk replace")))
+
+
+@mends("repair", "the repair does not advance", "process restart")
+def test_the_repair_hangs(site):
+    report.STALLED_S = 10
+    drives = start(site)
+    site.fail_in("steward-1", Repair, "_make")
+    drives[2].erase()
+    site.follow(finding=site.problem("is down", "disk replace"))
+    site.follow()
+
+
+@mends("repair", "did not answer in time", "check")
+def test_a_daemon_does_not_say_which_chunks_it_has(site):
+    start(site)
+    site.fail_in("chunk-3", Store, "have", Unavailable("Timeout", "the drive is slow"))
+    site.run("disk", "add", new_folder(site))
+    assert "chunk-3" in site.follow(code=5)
+    site.run("process", "restart", "chunk-3")
+
+
+def lose_fragments(site):
+    drives = start(site)
+    site.run("bucket", "add", "coded", "--coded", "2+1")
+    site.put("k", 3 * MIB, "coded")
+    time.sleep(2)
+    drives[2].erase()
+    site.problem("is down", "disk replace")
+    site.run("disk", "remove", "chunk-3", "--yes")
+
+
+@mends("codings", "too few disks", "disk add")
+def test_a_coding_lacks_a_disk(site):
+    lose_fragments(site)
+    site.follow(NEW_FOLDER=new_folder(site))
+
+
+@mends("codings", "would not survive", "disk add")
+def test_coded_chunks_are_fragile(site):
+    lose_fragments(site)
+    site.follow(NEW_FOLDER=new_folder(site))
+
+
+@mends("classes", "too few disks for the class", "class set")
+def test_a_class_lacks_a_disk(site):
+    start(site, drives=7)
+    site.run("class", "add", "GLACIER", "--disks", "chunk-4,chunk-5,chunk-6")
+    site.run("disk", "set", "chunk-5", "--weight", "0", "--force")
+    site.follow(NAMES="chunk-4,chunk-6,chunk-7")
+
+
+def share_a_drive(site):
+    site.run("disk", "add", start(site)[2].folder / "second", "--zone", "other")
+
+
+@mends("protection", "chunk-4", "disk set")
+def test_a_disk_is_in_a_wrong_zone(site):
+    share_a_drive(site)
+    site.follow()
+
+
+@mends("protection", "on one host or drive", "check")
+def test_replicas_share_a_drive(site):
+    share_a_drive(site)
+    wait(lambda: site.put(time.time()) and site.status()["crowded"])
+    assert "disk set chunk-4" in site.follow(code=8)
+    site.follow(finding=site.problem("chunk-4", "disk set"))
+
+
+# ---- mirrors
+
+
+@mends("mirrors", "no current mirror", "disk list")
+def test_no_drive_has_room_for_the_mirror(site):
+    drives = start(site)
+    for drive in drives[1:]:
+        drive.free_bytes = 0
+    site.put("small", 10)
+    assert "full" in site.follow()
+    for drive in drives:
+        drive.free_bytes = TOTAL_BYTES // 2
+
+
+@mends("mirrors", "is slow or hangs", "disk list")
+def test_the_drive_of_the_mirror_hangs(site):
+    for drive in start(site)[1:]:
+        drive.frozen_until = WORLD.now + 25
+    site.put("small", 10)
+    assert "/disk" in site.follow()
+
+
+@mends("newer_state", "was set back", "recover --from")
+def test_the_folders_of_the_members_are_set_back(site):
+    site.start(command="up", drives=3)
+    wait(site.status, lambda found: all(one["mirror"]["state"] == "current" for one in found["members"]))
+    images = {one: one.with_name(f"image-{one.name}") for one in site.folder.glob("meta-?")}
+    with site.stopped():
+        for member, image in images.items():
+            shutil.copytree(member, image)
+    site.wait_ok()
+    body = site.put("later")
+    with site.stopped():
+        for member, image in images.items():
+            shutil.rmtree(member)
+            image.rename(member)
+    finding = site.problem()
+    site.run("down")
+    site.follow("--yes", finding=finding)
+    assert site.http.s3("GET", "/files/later").body == body
+
+
+@mends("newer_state", "no space is freed", "disk list")
+def test_the_drive_of_the_mirror_is_missing_at_a_start(site):
+    drives = start(site)
+    drives[0].free_bytes = NEARLY_FULL
+    disk = drives[int(site.status()["members"][0]["mirror"]["disk"][-1]) - 1].folder / "disk"
+    with site.stopped():
+        away = disk.rename(disk.with_name("away"))
+    assert "down" in site.follow()
+    away.rename(disk)
+    wait(lambda: "no space is freed" not in str(site.status()["findings"]))
+    drives[0].free_bytes = TOTAL_BYTES // 2
+
+
+# ---- after a disaster
+
+
+def recover(site, lost=(), code=0):
+    with site.stopped(starts=False):
+        shutil.rmtree(site.folder / "meta-1")
+        for drive in lost:
+            drive.erase()
+    site.run("recover", site.folder, "--yes", code=code)
+
+
+@mends("disks", "is missing since the restore", "disk remove")
+def test_a_disk_is_missing_after_a_recovery(site):
+    drives = start(site, drives=4)
+    recover(site, [drives[2 if site.status()["members"][0]["mirror"]["disk"] == "chunk-4" else 3]], code=8)
+    site.follow("--yes")
+
+
+@mends("pause", "none is freed during the pause", "resume")
+def test_a_recovered_cluster_runs_out_of_space(site):
+    drives = start(site)
+    recover(site)
+    drives[2].free_bytes = NEARLY_FULL
+    site.follow("--yes")
+
+
+@mends("replicas", "the restore has not finished", "backup restore")
+def test_a_restore_is_interrupted(site):
+    site.start()
+    body, saved, server = site.put("k", MIB), new_folder(site), site.servers[0]
+    site.run("backup", "add", saved, "--full")
+    key = site.file("key", (site.folder / "cluster.key").read_text())
+    with site.stopped(starts=False):
+        server.drives[0].erase()
+    restore = server.type("backup", "restore", saved, site.folder, "--cluster-key-file", key, *OPEN)
+    site.fail_in("backup", ChunkClient, "put")
+    site.problem()
+    restore.kill()
+    site.follow()
+    assert site.http.s3("GET", "/files/k").body == body
