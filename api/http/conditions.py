@@ -25,7 +25,7 @@ type Verdict = Literal["go", "not_modified", "failed"]
 CONDITION_HEADERS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 
 _MEMBER = re.compile(r'(?:"[^"]*"|[^,])+')
-_TAG = re.compile(r'(W/)?"([\x21\x23-\x7e\x80-\U0010ffff]*)"|([^\s",]+)')
+_TAG = re.compile(r'(W/)?"([^\x00-\x20"\x7f]*)"|([^\s",]+)')
 _DATE_FORMATS = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %d %H:%M:%S %Y")
 
 

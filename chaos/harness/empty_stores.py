@@ -65,6 +65,7 @@ def main(*, like_minio: bool) -> None:
     signal.alarm(_START_S)
     os.fsync = os.fdatasync = lambda fd: None  # no store outlives its process
     Disk.sync_filesystem = lambda *_: None  # type: ignore[method-assign]  # it would wait for other programs' files
+    layout.require_empty = lambda *_: None  # type: ignore[assignment]  # it would list 256 empty folders
     configure("api", "api-1")
     allow_open_files()
     ports, key = (
@@ -80,7 +81,6 @@ def main(*, like_minio: bool) -> None:
             if not trio.run(_run_store, _config(str(used), like_minio=like_minio), key, ports):
                 return
             _keep_chunk_folders(used, fresh)
-            shutil.rmtree(used, ignore_errors=True)
 
 
 def _keep_chunk_folders(used: Path, fresh: Path) -> None:
@@ -142,17 +142,19 @@ async def _run_store(config: Config, key: identity.Credentials, ports: Ports) ->
             await _wait_until_empty(apps, config)
             await _open_ports(nursery, apps, ports)
             nursery.start_soon(_run_steward, config)
-            goes_on = await _announce(apps, key, ports)
+            goes_on = await _announce(apps, key, ports, Path(config.base))
             nursery.cancel_scope.cancel()
     return goes_on
 
 
-async def _announce(apps: Apps, key: identity.Credentials, ports: Ports) -> bool:
+async def _announce(apps: Apps, key: identity.Credentials, ports: Ports, folder: Path) -> bool:
     """Print the URLs and keys, and repeat them for each line of input while the store is unused."""
     urls = [f"http://{address_of(one)}" for one in (ports.object, ports.operator)]
     while True:
         signal.alarm(0)
         os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
+        for former in {*folder.parent.iterdir()} - {folder}:  # no test waits for this
+            await trio.to_thread.run_sync(partial(shutil.rmtree, former, ignore_errors=True))
         await trio.lowlevel.wait_readable(0)
         signal.alarm(_START_S)
         if os.read(0, 1) != b"\n":

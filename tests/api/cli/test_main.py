@@ -76,8 +76,9 @@ def test_each_group_lists_the_long_verbs_and_accepts_the_short_ones() -> None:
     for name, group in groups.items():
         context = click.Context(group)
         assert isinstance(group, Verbs), name
-        assert not {"ls", "rm"} & set(group.list_commands(context)), name
-        for short, long in (("ls", "list"), ("rm", "remove")):
+        # `backup ls` does what `backup list` does, and also lists objects.
+        for short, long in (("ls", "list"), ("rm", "remove"))[name == "backup" :]:
+            assert short not in group.list_commands(context), name
             assert group.get_command(context, short) is group.get_command(context, long), name
 
 

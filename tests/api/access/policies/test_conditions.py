@@ -102,6 +102,8 @@ def test_the_truth_table_of_negation_and_sets(operator: str, negated: str, found
             found = names[found]
         case tuple():
             found = tuple(names[each] for each in found)
+    if operator == "IpAddress" and found == (a, c):  # the client may have either address, and an Allow needs both
+        expected = (False,) * 6
     forms = [
         f"{qualifier}{name}" for qualifier in ("", "ForAllValues:", "ForAnyValue:") for name in (operator, negated)
     ]
