@@ -12,6 +12,7 @@ from api.access.call import Call
 from api.admin.action import Admin
 from api.admin.backup_schedules import list_schedules
 from api.admin.disks.listing import list_disks
+from api.admin.requested_checks import latest_check, run_check, stop_check
 from api.admin.schema import (
     BackupGet,
     BackupListing,
@@ -31,7 +32,6 @@ from api.admin.schema import (
 from api.data.nodes import Nodes
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE
-from api.operator.maintenance.checks import latest_check, run_check, stop_check
 from api.operator.maintenance.slow_work import SlowWork
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin, read_body

@@ -6,9 +6,10 @@ from functools import partial
 import pytest
 import trio
 
+from api.admin import requested_checks as checks
 from api.admin.schema import CheckOutcome, CheckRequest
 from api.cli.check import remote
-from api.operator.maintenance import checks, slow_work
+from api.operator.maintenance import slow_work
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from tests.api.cli.served import commands

@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from api.admin import requested_checks as checks
 from api.admin.disks import requests
-from api.operator.maintenance import checks, slow_work
+from api.operator.maintenance import slow_work
 from cluster.config import FILE_NAME, dump
 from cluster.disk import lock_file
 from cluster.local.sections import remove_section
