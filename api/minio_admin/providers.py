@@ -90,6 +90,7 @@ async def _keys_of_issuers(admin: AdminRequest) -> object:
         names = [one.name for one in await admin.entities("user")]
     else:
         names = [admin.call.principal.user_name]
+        await admin.iam("ListAccessKeys").authorize(admin.entity("user", names[0]))
     in_force = sections_of(await trio.to_thread.run_sync(read_stored, admin.parts.config) | handed_over().variables)
     providers = {pairs.get("client_id"): name.partition(":")[2] for name, pairs in in_force.items()}
     found: dict[str, list[object]] = {}

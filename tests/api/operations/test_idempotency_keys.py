@@ -9,7 +9,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from api.access.principal import Principal
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from metaraft.protocol.commands.uploads import CreateUpload
@@ -93,8 +92,8 @@ REST: list[Vector] = [
 class AlwaysRoot:
     """Authentication for the REST dialect."""
 
-    async def sender(self, _request: object) -> Principal:
-        return ROOT
+    async def sender(self, request):
+        return ROOT, request, None
 
 
 @pytest.mark.parametrize("vectors", [S3, REST], ids=["s3", "rest"])
