@@ -33,19 +33,13 @@ async def wait_recovered(site: Site) -> None:
     site.violation(f"not recovered {RECOVERED_S_MAX:.0f} s after the faults: {missing}")
 
 
-def is_in_order(status: dict[str, Any]) -> bool:
-    """Whether a status is `ok`, apart from a backup that a fault has made fail. Only the next backup settles that."""
-    subjects = {one["subject"] for one in status.get("findings", ()) if one["severity"] not in ("fact", "advice")}
-    return status["state"] == "ok" or subjects == {"backups"}
-
-
 async def _missing(site: Site) -> str:
     """What is not as it should be, if anything."""
     for number in range(len(site.roles.config.api)):
         status = await _get(site.roles.access(operator=True, api=number), "/status")
         if status is None:
             return f"API {number + 1} has no status"
-        if not is_in_order(status):
+        if status["state"] != "ok":
             return f"API {number + 1} reports {status['state']}: {'; '.join(status['reasons'])}"
     if corrupt := site.unrepaired():
         return f"corrupt replicas {', '.join(map(str, corrupt))}"

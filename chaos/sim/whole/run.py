@@ -30,7 +30,7 @@ import trio
 
 from chaos.combined.account import describe_keys
 from chaos.combined.backups import Backups
-from chaos.combined.checks import RECOVERED_S_MAX, is_in_order
+from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.coded_objects import CodedObjects
 from chaos.combined.compressed_objects import CompressedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
@@ -221,7 +221,7 @@ async def _wait_formed(cluster: Cluster) -> None:
 async def _complaint(cluster: Cluster) -> str:
     """Why the status of a host is not `ok`."""
     for number, server in enumerate(cluster.servers):
-        if not is_in_order(status := await cluster.status(number)):
+        if (status := await cluster.status(number))["state"] != "ok":
             return f"{server.host.name} reports {status['state']}: {'; '.join(status['reasons'])}"
     return ""
 
