@@ -24,7 +24,8 @@ def main(folder: str, destination: str, keep: str) -> None:
             return
         repeat_upkeep(config, destination, int(keep))
     except (TrilithError, OSError, KeyboardInterrupt) as error:
-        sys.exit(str(error))
+        sys.stderr.write(str(error))
+        sys.exit(1)
 
 
 def _interrupt(*_: object) -> None:

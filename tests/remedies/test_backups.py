@@ -1,0 +1,111 @@
+"""The problems of backups, and the faults from which a schedule finds its own way out."""
+
+import errno
+
+import pytest
+
+from api.backup import locks
+from api.backup.stores import FolderStore
+from api.operator.status import backups
+from api.steward import backups as steward
+from cluster.limits import MIB
+from tests.api.backup.site import flip
+from tests.remedies.site import Site, mends, wait
+from tests.replicas import replicas_below
+
+
+def back_up(site, *options, server=None):
+    folder = site.new_drive("saved", server and server.host).folder / "b"
+    site.run("backup", "add", folder, "--full", *options, server=server)
+    return folder
+
+
+def lose_all_chunks(site):
+    with site.stopped():
+        for replica in replicas_below(site.folder):
+            replica.unlink()
+    wait(lambda: site.status().get("state") in ("ok", "degraded"))
+    wait(lambda: site.status()["chunkds"][0]["state"] == "ok")
+    return site.run("check", code=8)
+
+
+def block_removals(site, folder):
+    """Another machine reads the backup while a run ends. Returns its lock."""
+    locks.WAIT_S = 1
+    FolderStore(folder / steward.ROOT).write(name := "locks/shared-0-1-1-0", [b"held"])
+    site.run("backup", "add", folder, "--full", "--keep=1", code=8)
+    return folder / steward.ROOT / name
+
+
+@mends("backups", "has failed", "backup add")
+def test_the_backup_on_another_host_is_damaged(site):
+    site.start(hosts=3)
+    site.put("k")
+    folder = back_up(site, server=(last := site.servers[2]))
+    flip(next(folder.glob("*/packs/*/*")))
+    site.run("backup", "verify", folder, "--read", code=8, server=last)
+    assert site.problem()["host"] == last.host.address
+    assert "mended 1 damaged file" in site.follow()
+    site.run("backup", "verify", folder, "--read", server=last)
+
+
+@mends("backups", "the scheduled backup to", "backup add")
+def test_no_host_starts_a_scheduled_backup(site):
+    backups.LATE_S, steward.POLL_S = 1, 3600
+    site.start()
+    back_up(site, "--every=30s")
+    site.follow()
+
+
+@mends("backups", "is not finished", "backup add")
+def test_old_runs_were_not_removed(site):
+    site.start()
+    block_removals(site, folder := back_up(site, "--every=1d", "--keep=1")).unlink()
+    site.follow()
+    assert len([*folder.glob("*/runs/*")]) == 1
+
+
+@mends("backups", "that no disk could serve", "backup add")
+def test_a_disk_was_down_during_a_backup(site):
+    site.start()
+    folder = back_up(site, "--every=1d")
+    site.put("k")
+    site.run("process", "stop", "chunk-1", "--force")
+    site.run("backup", "add", folder, "--full", code=8)
+    site.run("process", "start", "chunk-1")
+    site.follow()
+
+
+@mends("replicas", "The backup in", "backup check")
+def test_a_lost_object_is_in_a_backup(site):
+    site.start()
+    body, folder = site.put("k", MIB), back_up(site)
+    assert f"the backup in {folder} has 1 of 1 lost chunk" in lose_all_chunks(site)
+    site.follow()
+    assert site.http.s3("GET", "/files/k").body == body
+
+
+@pytest.mark.simulated
+def test_a_schedule_repeats_a_removal_without_a_further_run():
+    steward.UPKEEP_S = 10
+    (site := Site()).start()
+    lock = block_removals(site, folder := back_up(site, "--every=1d", "--keep=1"))
+    newest = max(folder.glob("*/runs/*"), key=lambda file: file.stat().st_mtime_ns)
+    site.problem("is not finished", "backup add")
+    lock.unlink()
+    site.wait_ok()
+    assert [*folder.glob("*/runs/*")] == [newest]
+
+
+@pytest.mark.simulated
+def test_a_schedule_makes_room_on_a_full_destination():
+    def write_if_room(store, name, pieces, write=FolderStore.write):
+        if name.startswith("states/") and len([*store.files("runs")]) == 2:
+            raise OSError(errno.ENOSPC, "No space left on device", str(folder / steward.ROOT))
+        write(store, name, pieces)
+
+    (site := Site()).start()
+    folder = back_up(site, "--every=15s", "--keep=2")
+    FolderStore.write = write_if_room
+    site.problem("No space left", "backup add")
+    site.wait_ok()
