@@ -304,7 +304,7 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     except KeyError as error:
-        names = "; ".join(one.name for one in search.MUTANTS if one.simulate.__module__.endswith(".whole"))
+        names = "; ".join(one.name for one in search.named([]) if one.simulate.__module__.endswith(".whole"))
         raise click.UsageError(f"there is no mutant {error}; these seeds find: {names}") from error
     tallies, executed = [], defaultdict[str, set[int]](set)
     requests = (simulate_whole.Request(one, **options) for one in range(first, last + 1))
