@@ -26,6 +26,7 @@ def test_a_line_means_variables_and_reads_back():
 
 @pytest.mark.usefixtures("derivations")
 async def test_keys_are_applied_or_refused(monkeypatch):
+    monkeypatch.delenv("TRILITH_SERVER_START", raising=False)  # from a test that has run `server` in this process
     monkeypatch.setattr(config, "keep_ports", lambda: None)
     monkeypatch.setattr("api.minio_admin.service._SIGNAL_S", 0)
     monkeypatch.setattr(encryption, "encrypt", lambda _secret, data: json.dumps(data.decode()).encode())
