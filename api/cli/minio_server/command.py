@@ -31,7 +31,7 @@ from api.cli.minio_server.folders import (
     needs_takeover,
     serve_as_owner,
 )
-from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets, unless_full
+from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets
 from api.cli.options import apis_option, copies_option, shape_of
 from api.cli.output import say
 from api.client.endpoint import directory_of
@@ -144,7 +144,6 @@ def server(
         empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
         steps.insert(0, partial(make_buckets, buckets, empty))
-        steps = [partial(unless_full, step) for step in steps]
         steps += [partial(apply_at_start, apply_file)] if apply_file else []
         hand_over(variables)
         run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)

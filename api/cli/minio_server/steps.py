@@ -5,25 +5,14 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from api.cli.local.foreground import Step
 from api.cli.minio_server.buckets import make_bucket
 from api.cli.output import say
 from api.client.endpoint import local
-from api.client.http import Client, status_of
+from api.client.http import Client
 from api.minio_config.targets import Target
 from cluster.config import Config
-from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.errors import Refused, suppress_refused
 from cluster.local.endpoints import Endpoints
-
-
-def unless_full(step: Step, config: Config, endpoints: Endpoints) -> None:
-    """Take a step. A full cluster starts without it, so that clients can read and delete."""
-    try:
-        step(config, endpoints)
-    except TrilithError as error:
-        if status_of(error) != "507":
-            raise
-        say(f"warning: not all variables are applied; make room, and restart the server: {error.message}")
 
 
 def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
@@ -38,7 +27,7 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
             except Refused as error:
                 message = f"the MINIO_NOTIFY_ variables of {name}: {error.message}"
                 if error.code != "LevelTooLow":  # the level of an upgraded server rises only after its start
-                    raise Refused(error.code, message, detail=error.detail) from error
+                    raise Refused(error.code, message) from error
                 say(f"warning: {message}")
 
 
