@@ -109,7 +109,7 @@ async def test_an_export_carries_every_setting_to_a_new_cluster(tmp_path, everyt
         assert unset_fields(await inside(second).bucket("full")) == {"snapshot", "busy"}  # these are no settings
         identities = [await inside(second).read(GetIdentity(key)) for key in ("app-key", "old-key")]
         assert unset_fields(identities[0].user) == set()
-        assert unset_fields(identities[1].key) == {"used"}
+        assert unset_fields(identities[1].key) == {"used", "external"}  # no file describes a person of LDAP
         assert unset_fields(*(await inside(second).read(ListTargets())).targets) == set()
     assert set(re.findall(r"(\w+) = ", everything)) - set(re.findall(r"\w+", exported)) == {"env"}
 

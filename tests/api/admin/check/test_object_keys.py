@@ -18,7 +18,7 @@ async def test_objects_in_the_scope_that_do_not_decrypt_are_named():
         assert (code, "decrypted 3 object keys" in output) == (0, True), output
 
         code, output = await keyed.check("default/a/", cluster_key=b"n" * 32)
-        named = [line.partition(":")[0] for line in output.splitlines() if ": cannot be decrypted: the cluster" in line]
+        named = [line.partition(":")[0] for line in output.splitlines() if "with another cluster key" in line]
         assert (code, named) == (8, ["default/a/kms version null", f"default/a/parts upload {upload}"])
 
         await keyed.done("PUT", "/kms/pay", {"enabled": False})
