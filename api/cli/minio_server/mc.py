@@ -18,7 +18,7 @@ import click
 
 from api.cli.commands import LISTED, Lazy
 from api.cli.grammar import load
-from api.cli.minio_server.buckets import MODES, with_mode
+from api.cli.minio_server.buckets import MODES, Statement, with_mode
 from api.cli.minio_server.settings import WELL_KNOWN_KEY, given_root_key
 from api.client.endpoint import Access, checked_keys, require_endpoint
 from api.client.http import Response
@@ -177,7 +177,7 @@ mc.add_command(anonymous, "policy")
 @_target
 def set_mode(mode: str, target: _Remote) -> None:
     with S3Client(target.access) as client:
-        path, query, present = path_of(target.bucket), {"policy": ""}, []
+        path, query, present = path_of(target.bucket), {"policy": ""}, list[Statement]()
         with suppress_refused("NoSuchBucketPolicy"):
             found = json.loads(client.call("GET", path, query=query).body())["Statement"]
             present = [found] if isinstance(found, dict) else found
