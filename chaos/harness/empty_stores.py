@@ -65,7 +65,7 @@ def main(*, like_minio: bool) -> None:
     signal.alarm(_START_S)
     os.fsync = os.fdatasync = lambda fd: None  # no store outlives its process
     Disk.sync_filesystem = lambda *_: None  # type: ignore[method-assign]  # it would wait for other programs' files
-    layout.require_empty = lambda *_: None  # type: ignore[assignment]  # it would list 256 empty folders
+    layout.require_empty = lambda *_: None  # it would list 256 empty folders
     configure("api", "api-1")
     allow_open_files()
     ports, key = (
