@@ -62,7 +62,7 @@ async def test_little_work_runs_on_the_event_loop_and_possibly_heavy_work_in_a_t
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
     # By the real clock, a stall of the process during a commit would count as a slow disk.
-    monkeypatch.setattr("metaraft.storage.latency.time", SimpleNamespace(perf_counter=lambda: 0.0))
+    monkeypatch.setattr("cluster.waits.time", SimpleNamespace(perf_counter=lambda: 0.0))
     command, on_loop = CASES[case]
     light = batch(START_MS, [envelope(LIGHT, key_of(1), START_MS)])
     data = batch(START_MS, [envelope(command, key_of(2), START_MS)])

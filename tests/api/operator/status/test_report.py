@@ -39,7 +39,11 @@ def commands_in(source):
     for node in ast.walk(ast.parse(source)):
         is_add = isinstance(node, ast.Call) and ast.unparse(node.func).endswith("add")
         parts = node.args[1:] if is_add else node.elts if isinstance(node, ast.Tuple) else []
-        words = [one.value if isinstance(one, ast.Constant) else "1" for one in parts if ast.unparse(one) != "*force"]
+        words = [
+            one.value if isinstance(one, ast.Constant) else "1"
+            for one in parts
+            if ast.unparse(one) not in ("*force", "*keep")
+        ]
         starts = [at for at, word in enumerate(words) if word in names]
         if starts and (is_add or (starts[0] == 0 and "1" in words) or "add" in words):  # else states or labels
             yield " ".join(["trilith", *words[starts[0] :], "--dir", "data"])
