@@ -311,8 +311,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     @property
     def has_secrets(self) -> bool:
-        """Whether the file has a password for sign-in, so that only its owner may read it."""
-        return bool(self.ldap.bind_password) or any(each.client_secret for each in self.oidc)
+        """Whether the file has a password for sign-in or the URL for alerts, so that only its owner may read it."""
+        return bool(self.ldap.bind_password or self.alerts.webhook) or any(each.client_secret for each in self.oidc)
 
     def issuers(self) -> tuple[OidcConfig, ...]:
         """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""

@@ -140,7 +140,7 @@ def create(
         raise Refused("BadConfig", reason)
     for folder in shape.member_dir or (directory,):
         require_shared_maps(Path(folder))
-    write_file(draft, dump(config).encode())
+    write_file(draft, dump(config).encode(), 0o600 if config.has_secrets else 0o666)
     try:
         if origin is not None:
             write_restored(directory, origin.facts)
@@ -315,9 +315,8 @@ def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> C
     """Add the settings of the cluster that is restored. Options of the new cluster win."""
     if origin is None or origin.setup is None:
         return config
-    old, change = origin.setup.config, msgspec.structs.replace
+    old, change = origin.secrets.added_to(origin.setup.config), msgspec.structs.replace
     settings = {name: getattr(old, name) for name in (*SHARED, "takeover")}
-    settings["audit"] = change(old.audit, webhook=origin.secrets.audit_webhook)
     if not shape.address and shape.chunkds + len(origin.facts.disks) < old.copies:
         settings["copies"] = config.copies
     if shape.public is not None:

@@ -4,9 +4,10 @@ The configuration is plain. The root key, the certificate for clients and all ot
 key. The cluster key itself and the keys of nodes are left out.
 """
 
+import re
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 from blake3 import blake3
@@ -26,10 +27,31 @@ _PURPOSE = "setup of a host"
 
 
 class Secrets(msgspec.Struct, frozen=True):
-    """`files` has contents by their paths in a new cluster's folder. The URL `audit_webhook` may have a password."""
+    """`files` has contents by their paths in a new cluster's folder. The other fields are the secret settings."""
 
     files: dict[str, bytes] = {}
     audit_webhook: str = ""
+    alerts_webhook: str = ""
+    proxy: str = ""
+    bind_password: str = ""
+    client_secrets: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, config: Config, files: dict[str, bytes]) -> Self:
+        urls = config.audit.webhook, config.alerts.webhook, config.outbound.proxy
+        return cls(files, *urls, config.ldap.bind_password, tuple(one.client_secret for one in config.oidc))
+
+    def added_to(self, config: Config) -> Config:
+        """The configuration of a setup with these secrets. The setup of an earlier release has two of them plain."""
+        clients = iter(self.client_secrets)
+        return replace(
+            config,
+            audit=replace(config.audit, webhook=self.audit_webhook),
+            alerts=replace(config.alerts, webhook=self.alerts_webhook),
+            outbound=replace(config.outbound, proxy=self.proxy or config.outbound.proxy),
+            ldap=replace(config.ldap, bind_password=self.bind_password or config.ldap.bind_password),
+            oidc=tuple(replace(one, client_secret=next(clients, "")) for one in config.oidc),
+        )
 
     def __repr__(self) -> str:
         return "Secrets([hidden])"
@@ -68,8 +90,13 @@ def pack_setup(config: Config) -> bytes:
             files[name] = file.read_bytes()
     with suppress(Refused):
         sealer = Sealer(read_cluster_keys(config.path(config.identity.cluster_key)).current)
-        sealed = sealer.seal(msgspec.json.encode(Secrets(files, config.audit.webhook)).decode(), _PURPOSE)
-    values = msgspec.to_builtins(replace(config, audit=replace(config.audit, webhook="")))
+        sealed = sealer.seal(msgspec.json.encode(Secrets.of(config, files)).decode(), _PURPOSE)
+    # The plain configuration must stay valid, and keep its proxy.
+    blank = Secrets(
+        proxy=re.sub("://.*@", "://", config.outbound.proxy), bind_password=config.ldap.bind_password and "[hidden]"
+    )
+    values = msgspec.to_builtins(blank.added_to(config))
+    del values["alerts"]  # earlier releases refuse even the empty section
     nodes = tuple(node.name for node in local_nodes_only(config).nodes)
     return msgspec.msgpack.encode(
         _with_checksum(Setup(values, own_host(config) or lost_address(config), nodes, sealed))

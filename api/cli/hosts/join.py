@@ -303,7 +303,7 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
     files += [
         (folder / "credentials.json", grant.credentials, 0o600),
         (folder / "cluster.key", grant.cluster_key, 0o600),
-        (folder / FILE_NAME, grant.config, 0o644),
+        (folder / FILE_NAME, grant.config, 0o600),  # settings may have secrets
     ]
     if grant.restored is not None:
         write_restored(folder, grant.restored)

@@ -128,6 +128,18 @@ def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path
     assert files(tmp_path) == before
 
 
+def test_the_secret_settings_of_a_setup_are_sealed(tmp_path):
+    issuer = {"issuer": "https://id.example", "audiences": ["a"], "client_id": "a", "client_secret": "s3cret"}
+    values = dict.fromkeys(("alerts.webhook", "audit.webhook", "outbound.proxy"), "http://ann:s3cret@h.example:80")
+    values |= {"ldap.urls": ["ldaps://h.example"], "ldap.user_bases": ["dc=a"], "ldap.bind_dn": "cn=a"}
+    config = change_settings(
+        remains(tmp_path), values | {"ldap.bind_password": "s3cret", "oidc": [issuer | {"roles": ["a"]}]}, write=True
+    )
+    setup = unpack_setup(packed := pack_setup(config))
+    assert b"s3cret" not in packed
+    assert setup.secrets(config.path("cluster.key")).added_to(setup.config) == config
+
+
 def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
     packed = pack_setup(remains(tmp_path))
     assert unpack_setup(packed).config.s3.region == "north"
