@@ -81,6 +81,8 @@ class Browsers:
 
 def _has_foreign_credentials(request: Request) -> bool:
     """Whether the Authorization header is meant for a proxy or an application, which adds it to every request."""
+    if request.path.startswith(b"/minio/"):  # a scrape has a JWT too
+        return False
     scheme, _, value = request.headers["authorization"].lower().partition(" ")
     is_web_token = scheme == "bearer" and ":" not in value and value.count(".") == 2  # RFC 7519
     return is_web_token or (scheme in ("basic", "bearer") and is_signed("", request.query))

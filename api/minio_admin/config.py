@@ -9,6 +9,7 @@
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,8 @@ from api.events.notifications.schema import NewTarget, TargetChange
 from api.host_sync.items import MINIO_CONFIG, SETTING, encode_contents, write_items
 from api.host_sync.registration import read_sync_state
 from api.host_sync.sharing import apply_shared, own_recipient, share
+from api.iam.ldap.directory import Directory
+from api.iam.sts.web_identity import discover, fetch
 from api.minio_admin.request import AdminRequest, Route, Routes
 from api.minio_admin.service import restart_apis
 from api.minio_config import sections as lines
@@ -30,7 +33,7 @@ from api.minio_config.targets import Target, given_targets
 from api.minio_config.variables import PREFIX, Variables, parse_switch
 from api.server.kept_ports import keep_ports
 from cluster.config import Config
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.limits import KIB
 from cluster.local.sections import locked_for_change
 from cluster.local.settings import change_settings, setting_value
@@ -94,6 +97,9 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
                 await admin.administer("")  # the cluster's own keys are files too
             touched = {*names, *lines.sections_of(dict(after.items() ^ before.items()))}
             values, targets = await run(_translate, config, before, after, touched)
+            began = trio.current_time()
+            await _try_sign_in(config, await run(partial(change_settings, config, values, write=False)))
+            admin.call.note_answered(began)
             await _store_targets(admin, targets)
             items = {SETTING + key: msgspec.json.encode(value) for key, value in values.items()}
             items[MINIO_CONFIG] = encode_contents([content])
@@ -145,17 +151,36 @@ def _translate(
     return {key: values[key] for key in values if setting_value(wanted, key) != setting_value(config, key)}, targets
 
 
+async def _try_sign_in(old: Config, new: Config) -> None:
+    """Raises Refused (BadConfig) if a changed directory or issuer does not work, because nobody could sign in."""
+    try:
+        for url in new.ldap.urls if new.ldap != old.ldap else ():
+            await trio.to_thread.run_sync(Directory(new).check, url)
+        for issuer in (one for one in new.oidc if one not in old.oidc):
+            await discover(fetch, issuer)
+    except (TrilithError, OSError, ValueError, *UNDECODABLE) as error:
+        raise Refused("BadConfig", f"nothing was changed, because sign-in would not work: {error}") from error
+
+
 async def _store_targets(admin: AdminRequest, wanted: Mapping[str, Target | None]) -> None:
     targets, call = admin.parts.targets, admin.call
     for name, target in wanted.items():
         with suppress_refused("NoSuchTarget"):
             if target is None:
-                await targets.remove(name, call, force=False)
+                await _remove_target(admin, name)
             else:
                 await targets.change(name, _body(target, TargetChange), call)
             continue
         if target is not None:
             await targets.add(_body(target | {"name": name}, NewTarget), call)
+
+
+async def _remove_target(admin: AdminRequest, name: str) -> None:
+    try:
+        await admin.parts.targets.remove(name, admin.call, force=False)
+    except Refused as error:
+        remedy = "; `trilith target list` names them, and `mc event rm` removes their rules"
+        raise Refused(error.code, error.message + remedy * (error.code == "TargetInUse")) from error
 
 
 def _body[T](target: Target, shape: type[T]) -> T:

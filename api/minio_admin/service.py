@@ -8,7 +8,11 @@ from pathlib import Path
 import trio
 
 from api.minio_admin.request import AdminRequest, Route, Routes
+from api.minio_config.guards import refuse_unobeyed
+from api.minio_config.settings import given_settings
 from api.minio_config.stored import handed_over
+from api.minio_config.targets import given_targets
+from api.minio_config.variables import Variables
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import file_version
@@ -51,6 +55,13 @@ def _has_changed_files() -> bool:
     for file in changed:
         if not os.access(file, os.R_OK):
             raise Refused("BadConfig", f"the server cannot read {file} again, so restart its service or container")
+    try:
+        if changed:  # a refused start would leave the server stopped
+            given_settings(variables := Variables(os.environ))
+            given_targets(variables)
+            refuse_unobeyed(variables)
+    except OSError as error:
+        raise Refused("BadConfig", f"the server would not start again: {error}") from error
     return bool(changed)
 
 

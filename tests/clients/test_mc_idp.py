@@ -56,7 +56,11 @@ def test_providers_are_added_shown_disabled_and_removed(url, tmp_path):
         assert not signs_in()
         for code in (0, 1):
             mc("idp openid rm here jobs", code)
-        mc(f"idp ldap add here server_addr=127.0.0.1:{slapd.port} tls_skip_verify=on user_dn_search_base_dn={SUFFIX}")
+        line = (
+            f"idp ldap add here server_addr=127.0.0.1:{slapd.port} tls_skip_verify=on user_dn_search_base_dn={SUFFIX}"
+        )
+        assert "would not work" in mc(f"{line} lookup_bind_dn=cn=admin,{SUFFIX} lookup_bind_password=wrong", 1)
+        mc(line)
         mc("idp ldap policy attach here readwrite --user ann")
         mc("idp ldap accesskey create here ann --access-key annkey --secret-key long-enough")
         assert Http(Access(url, "annkey", "long-enough")).s3("PUT", "/files").status == 200

@@ -266,13 +266,14 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
         home, outer = Path(config.home), outer_folder(Path(config.home))
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
         say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
-        if config.s3.like_minio:  # tests wait for the words of MinIO, which has written them to either stream
-            say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
-            with contextlib.suppress(OSError):
-                if not os.path.sameopenfile(1, 2):
-                    BackgroundWriter(1).write(f"S3-API: {endpoints.object}\nConsole: {endpoints.operator}\n".encode())
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
+    if config.s3.like_minio and config.api and (found is None or found.serves):
+        # Scripts wait for the words of MinIO, which has written them to either stream.
+        say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
+        with contextlib.suppress(OSError):
+            if not os.path.sameopenfile(1, 2):
+                BackgroundWriter(1).write(f"S3-API: {endpoints.object}\nConsole: {endpoints.operator}\n".encode())
 
 
 def objects_shown(config: Config, url: str) -> str:

@@ -7,7 +7,7 @@ from functools import partial
 from api.access.identities import compiled
 from api.access.policies.condition_keys import request_tag_keys
 from api.access.policies.document import EVERYTHING, Policy
-from api.access.rights import DISABLED
+from api.access.rights import DISABLED, DISABLING_POLICY
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import managed_policy, own_policy, read_policy, store_aws_policy
 from api.iam.protocol.arns import check_name, parse_policy_arn, word_for
@@ -29,7 +29,8 @@ async def put_inline(kind: EntityKind, request: IamRequest) -> None:
     policy = await request.policy("PolicyDocument")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
-        return [policy, *await _freed(request, entity, name)]
+        # A policy that denies everything frees nothing, whatever it replaces.
+        return [policy, *(() if policy.text == DISABLING_POLICY else await _freed(request, entity, name))]
 
     await request.authorize(entity, given)
     await request.commit(SetInlinePolicy(entity, name, policy.text))

@@ -113,6 +113,8 @@ async def test_nobody_gives_or_takes_over_more_rights_than_it_has():
         await root("PUT add-canned-policy", {"Statement": {"Effect": "Allow", "Action": "admin:*"}}, name="staff")
         staff, boss = await root.user("staff", "staff", "readonly"), await root.user("boss", "consoleAdmin")
         await staff.user("reader", "readonly")
+        for status in ("disabled", "disabled", "enabled"):
+            await staff("PUT set-user-status", accessKey="reader", status=status)
         await staff(ATTACH, {"user": "reader", "policies": ["readwrite"]}, 403)
         await staff("PUT add-canned-policy", document("s3:*"), 403, name="writeonly")
         await staff.user("boss", secret="taken-over", expect=403)

@@ -5,11 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from api.minio_admin import config, encryption
+from api.minio_admin import config, encryption, service
 from api.minio_config.sections import line_of, parse_lines, parse_pairs, sections_of, variables_of
+from api.minio_config.stored import Start
 from cluster.config import FILE_NAME, dump, load
 from cluster.disk import write_file
+from cluster.errors import Refused
 from cluster.local.settings import change_settings
+from tests.api.iam.issuer import running_issuer
 from tests.api.minio_admin.client import Admin
 from tests.api.whole_cluster import running_cluster
 
@@ -40,7 +43,10 @@ async def test_keys_are_applied_or_refused(monkeypatch):
         change_settings(cluster.config, {"oidc": [{"issuer": "https://own.test", "audiences": ["a"]}]}, write=True)
         await root(SET, "notify_webhook:shop endpoint=http://127.0.0.1:1/a auth_token=hush")
         await root(SET, "notify_webhook:shop endpoint=http://127.0.0.1:1/b\nscanner speed=slow\nregion name=lab")
-        await root(SET, "identity_openid config_url=https://sso.test/.well-known/openid-configuration client_id=a")
+        with running_issuer() as issuer:
+            line = f"identity_openid config_url={issuer.url}.well-known/openid-configuration client_id=a"
+            await root(SET, line.replace("openid-", "mistyped-"), 400)
+            await root(SET, line)
         assert (b":1/b" in await targets(), load(file).s3.region, len(load(file).oidc)) == (True, "lab", 2)
         shown, stored = await root("GET get-config-kv", key="notify_webhook"), await root("GET config")
         assert (":1/b" in shown, "hush" in shown, "hush" in stored) == (True, False, True)
@@ -54,3 +60,13 @@ async def test_keys_are_applied_or_refused(monkeypatch):
         await root(RESET, "notify_webhook:shop", 404)
         await root("POST /minio/kms/v1/key/create", **{"key-id": "shop"})
         assert [key["name"] for key in await root("GET /minio/kms/v1/key/list", pattern="sh*")] == ["shop"]
+
+
+def test_a_restart_is_refused_if_the_changed_variables_would_stop_the_start(tmp_path, monkeypatch):
+    monkeypatch.setenv("MINIO_CONFIG_ENV_FILE", str(file := tmp_path / "variables"))
+    monkeypatch.setattr(service, "handed_over", lambda: Start(files={str(file): None}))
+    file.write_text("MINIO_REGION=lab")
+    assert service._has_changed_files()
+    file.write_text("MINIO_API_ROOT_ACCESS=off")
+    with pytest.raises(Refused, match="cannot be obeyed"):
+        service._has_changed_files()

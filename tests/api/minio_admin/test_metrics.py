@@ -9,7 +9,7 @@ import pytest
 
 from api.minio_admin import scrapes
 from api.minio_admin.metrics import Reading, render
-from cluster.config import MetricsConfig
+from cluster.config import MetricsConfig, S3Config
 from tests.api.minio_admin.client import PASSWORD, Admin
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.polling import until
@@ -23,8 +23,9 @@ def token(key=ACCESS, secret=SECRET, alg="HS512", **claims):
 
 
 @pytest.mark.usefixtures("derivations")
-async def test_a_scrape_needs_a_valid_token_of_a_key_with_the_right():
-    async with running_cluster() as cluster:
+@pytest.mark.parametrize("like_minio", [False, True])
+async def test_a_scrape_needs_a_valid_token_of_a_key_with_the_right(like_minio):
+    async with running_cluster(s3=S3Config(like_minio=like_minio)) as cluster:
 
         async def status(given):
             headers = {"authorization": f"Bearer {given}"}
