@@ -62,6 +62,16 @@ def mount_of(folder: Path) -> str:
     return " ".join(_mounts().get(_mount_id(folder), "").split(" ")[3:5])
 
 
+def has_aborted(folder: Path) -> bool:
+    """Whether the file system has stopped after an error. It may still be mounted `rw`. Blocking."""
+    with suppress(OSError):
+        device = folder.stat().st_dev
+        for fields in map(bytes.split, Path("/proc/self/mountinfo").read_bytes().splitlines()):
+            if fields[2] == b"%d:%d" % (os.major(device), os.minor(device)):
+                return not {b"abort", b"emergency_ro"}.isdisjoint(fields[-1].split(b","))
+    return False
+
+
 def is_in_memory(folder: Path) -> bool:
     """Whether the files of a folder count against the memory limit. Blocking. Raises OSError."""
     return " - tmpfs " in _mounts().get(_mount_id(folder), "")

@@ -14,6 +14,7 @@ import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from textwrap import shorten
 
 import msgspec
 
@@ -113,7 +114,7 @@ class Ledger:
                 due_at = min(due_at, self._since.setdefault((key, wait_s), before.get((key, wait_s), now)) + wait_s)
             has_room = len(self._due) + len(announced) < OPEN_MAX or one.severity == "unavailable"
             if now >= due_at and key not in announced and has_room:
-                self._due[key] = msgspec.structs.replace(one, text=one.text[:TEXT_CHARACTERS_MAX])
+                self._due[key] = msgspec.structs.replace(one, text=shorten(one.text, TEXT_CHARACTERS_MAX))
         self.own.sees = sorted({key for key, _ in self._since}.union(self._due))
 
     def merge(self, entries: Mapping[str, Entry]) -> None:

@@ -21,14 +21,16 @@ from api.backup.objects import SavedRun, Taken, id_of
 from api.backup.version_writer import VersionWriter
 from api.client.names import Name
 from api.data.chunk_rows import QUERIED_MAX
+from api.data.coding.placement import not_carried
 from api.data.readability import Readability
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.outside_proxy import set_proxy
+from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.model import Bucket, Coded, Replicated, Which
 from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
@@ -99,7 +101,10 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
     with suppress_refused("NoSuchBucket"):
         cluster.call(meta.read, GetBucket(name))
         return []
-    command = CreateBucket(name, source.owner, source.scheme, source.region, {}, None, source.encryption)
+    scheme, disks = source.scheme, cluster.call(cluster.admin.space).disks
+    if not_carried(scheme, disks) if isinstance(scheme, Coded) else scheme.disks > len(taking_disks(disks, 0)):
+        scheme = Replicated(cluster.admin.config.copies)  # this cluster is smaller than the saved one
+    command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
     command, lacks = replace(command, compression=source.compression), "access rules and object lock"
     if name == source.name:
         start = setting_key(source.space, source.bucket_id, "")
@@ -109,7 +114,8 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
     cluster.call(meta.commit, command)
     if source.versioning != "off":
         cluster.call(meta.commit, SetVersioning(name, source.versioning))
-    return [f"the bucket {name} was created, without {lacks}"]
+    smaller = [f"{name} has this cluster's number of copies, because its former scheme needs more disks"]
+    return [f"the bucket {name} was created, without {lacks}", *smaller * (scheme != source.scheme)]
 
 
 @dataclass(frozen=True)

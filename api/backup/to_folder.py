@@ -77,12 +77,24 @@ class _Files:
         finally:
             os.close(parent)
 
+    def _has_content(self, listed: ListedVersion, parent: int, file: str) -> bool:
+        """A damaged file keeps its date and its size."""
+        with self.rights():
+            descriptor = os.open(file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+        with open(descriptor, "rb") as opened:
+            pieces = self.saved.content(self.saved.version(self.name.bucket, listed), self.customer_key)
+            return all(opened.read(len(piece)) == piece for piece in pieces)
+
     def _place(self, listed: ListedVersion, parent: int, file: str) -> Taken:
         date_ns = listed.created_ms * 1_000_000
+        there = None
         with suppress(FileNotFoundError), self.rights():
             there = os.stat(file, dir_fd=parent, follow_symlinks=False)
-            if there.st_mtime_ns >= date_ns and not self.overwrite:
-                return Taken("present" if (there.st_mtime_ns, there.st_size) == (date_ns, listed.size) else "newer")
+        if there and there.st_mtime_ns >= date_ns and not self.overwrite:
+            if (there.st_mtime_ns, there.st_size) != (date_ns, listed.size):
+                return Taken("newer")
+            if self._has_content(listed, parent, file):
+                return Taken("present")
         draft = f".trilith-{secrets.token_hex(8)}.partial"
         with self.rights():
             descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=parent)

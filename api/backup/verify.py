@@ -12,11 +12,12 @@ from api.backup.destination import Destination, Loss, Run
 from api.backup.mending import Mending, store_verdict
 from api.backup.saved import NAMED_MAX, loss_of, open_rows
 from api.backup.streams import SortedRecords
+from api.steward.backups import host_name
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
 from cluster.local.owner import other_owner
 from cluster.work_folder import live_folder
-from metaraft.backup.runs import record_damage
+from metaraft.backup.runs import find_record, record_damage
 
 
 class Verdict(msgspec.Struct, frozen=True):
@@ -66,3 +67,11 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
             with connect(replace(config, chunkd=())) as cluster:
                 return cluster.call(record_damage, cluster.admin.meta, destination.name, destination.damaged[news[0]])
     return False
+
+
+def report_absence(name: str, config: Config) -> None:
+    """Record a failure if a destination has no run, although this host has made its last one. Raises TrilithError."""
+    with connect(replace(config, chunkd=())) as cluster:
+        good = cluster.call(find_record, cluster.admin.meta, name).good
+        if good is not None and good.full and good.host == host_name(config):
+            cluster.call(record_damage, cluster.admin.meta, name, "it has no run; its drive may not be mounted")

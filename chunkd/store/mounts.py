@@ -2,10 +2,9 @@
 
 import errno
 import os
-from contextlib import suppress
-from pathlib import Path
 
 from chunkd.store.layout import Layout
+from cluster.volumes import has_aborted
 
 
 def write_refusal(layout: Layout) -> OSError | None:
@@ -14,19 +13,10 @@ def write_refusal(layout: Layout) -> OSError | None:
         # The flags of the mount do not suffice: an ext4 that has aborted its journal stays mounted `rw`.
         os.close(os.open(layout.format, os.O_WRONLY | os.O_CLOEXEC))
     except OSError as error:
-        if error.errno == errno.EROFS and _has_aborted(layout.root):
+        if error.errno == errno.EROFS and has_aborted(layout.root):
             return OSError(errno.EIO, "the file system has stopped after an error")
         if error.errno == errno.EROFS:
             return error
         if os.access(layout.root, os.R_OK) and not os.access(layout.root, os.W_OK):
             return OSError(errno.EROFS, f"user {os.getuid()} may not write there")
     return None
-
-
-def _has_aborted(folder: Path) -> bool:
-    with suppress(OSError):
-        device = folder.stat().st_dev
-        for fields in map(bytes.split, Path("/proc/self/mountinfo").read_bytes().splitlines()):
-            if fields[2] == b"%d:%d" % (os.major(device), os.minor(device)):
-                return not {b"abort", b"emergency_ro"}.isdisjoint(fields[-1].split(b","))
-    return False

@@ -75,9 +75,10 @@ async def wait_for_turn(meta: MetaCalls, destination: str) -> None:
 
 async def record_damage(meta: MetaCalls, destination: str, message: str) -> bool:
     """Record damage as a failed run, and return whether the cluster knows the destination. A running backup finds the
-    verdict itself."""
+    verdict itself. A further failure would postpone the run that mends the damage."""
     record = await find_record(meta, destination)
-    if record.good is not None and record.running is None:
+    is_known = record.failed is not None and record.failed.code == "BackupDamaged"
+    if record.good is not None and record.running is None and not is_known:
         started = await meta.commit(StartBackup(destination, socket.gethostname(), True))
         await meta.commit(ReportBackup(destination, started.revision, BackupProgress(), True, "BackupDamaged", message))
     return record.good is not None

@@ -62,9 +62,11 @@ async def serve_reads(node: MemberConfig, config: Config, cause: OSError) -> Rol
                 serving.start_soon(allow_idling, config)
                 room_bytes = 2 * ALLOCATE_BYTES if cause.errno in FULL else 0
                 await trio.sleep(TRIAL_S)
-                while await in_thread(_try_write, journal_directory(config, node), room_bytes):  # noqa: ASYNC110
+                while fault := await in_thread(_try_write, journal_directory(config, node), room_bytes):
+                    if fault.errno == errno.ENOENT:  # another drive is mounted there, which the next start examines
+                        break
                     await trio.sleep(TRIAL_S)
-                _log.info("ending", reason="the drive takes writes again")
+                _log.info("ending", reason="its folder is gone" if fault else "the drive takes writes again")
                 code = RoleExit.AGAIN
                 nursery.cancel_scope.cancel()
 

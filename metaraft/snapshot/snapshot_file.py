@@ -32,7 +32,7 @@ from cluster.limits import MIB
 from cluster.linux import fcntl
 from cluster.machine import memory_bytes
 from cluster.tasks import open_tasks
-from cluster.volumes import is_in_memory
+from cluster.volumes import has_aborted, is_in_memory
 from metaraft.rows.lmdb import LmdbReader, errors, open_file
 from metaraft.snapshot.row_sums import set_hash_of
 from metaraft.storage.database import Store
@@ -148,7 +148,7 @@ def roomy_folder(own: Path, spare: Path, size: int = 0) -> Path:
     the room, this is whichever has the most room: that folder, the system's temporary folder, or `spare`."""
 
     def room(folder: Path) -> int:
-        if not os.access(folder, os.W_OK) or is_read_only(folder):
+        if not os.access(folder, os.W_OK) or is_read_only(folder) or has_aborted(folder):
             return -1
         return -1 if folder != own and is_in_memory(folder) and size > memory_bytes() // 8 else free_bytes(folder)
 

@@ -227,6 +227,29 @@ def test_reads_go_on_when_file_systems_abort(drives, count):
             block_until(lambda: "serves, but" in server.output.read_text())
 
 
+def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(drives, tmp_path):
+    def run(*words):
+        done = trilith(*words, "--dir", server.folders[-1], enter=drives.enter)
+        assert done.returncode == 0, done.stdout
+
+    server = Server(drives, folders := mounted(drives, 4, "ext4"))
+    with server.running():
+        server.populate()
+        run("bucket", "add", "saved")
+        run("put", __file__, "saved/file")
+        with suppress(subprocess.CalledProcessError):
+            drives.remount("abort", folders[0])
+        block_until(lambda: server.put("noticed") and "takes no writes" in str(server.status()["members"]))
+        run("backup", "add", tmp_path / "backup", "--full")
+        subprocess.check_call([*drives.enter, "mount", "-t", "tmpfs", "-o", "size=8g", "new", folders[0]])
+        subprocess.check_call([*drives.enter, "mkdir", "-p", server.folders[0]])
+        block_until(lambda: server.status()["reasons"], lambda reasons: not reasons)
+    server = Server(drives, [folders[0].with_name("small")])
+    with server.running():
+        server.populate()
+        run("backup", "get", tmp_path / "backup", "saved", "--into", "again")
+
+
 @pytest.mark.parametrize("count", [1, 4])
 async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery):
     def abort():

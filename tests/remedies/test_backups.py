@@ -43,10 +43,22 @@ def test_the_backup_on_another_host_is_damaged(site):
     site.put("k")
     folder = back_up(site, server=(last := site.servers[2]))
     flip(next(folder.glob("*/packs/*/*")))
-    site.run("backup", "verify", folder, "--read", code=8, server=last)
+    for _ in range(2):
+        site.run("backup", "verify", folder, "--read", code=8, server=last)
     assert site.problem()["host"] == last.host.address
+    assert "2 times" not in str(site.status()["reasons"])  # each further failure would postpone a scheduled run
     assert "mended 1 damaged file" in site.follow()
     site.run("backup", "verify", folder, "--read", server=last)
+
+
+@mends("backups", "has failed", "backup add")
+def test_verify_finds_the_backup_gone(site):
+    site.start()
+    for file in (folder := back_up(site)).glob("*/runs/*"):
+        file.unlink()
+    site.run("backup", "verify", folder, code=3)
+    site.problem()
+    site.follow()
 
 
 @mends("backups", "the scheduled backup to", "backup add")

@@ -1,5 +1,6 @@
 """`trilith backup add`, `list` and `verify`, for files with the metadata and for full backups."""
 
+import os
 import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -144,6 +145,8 @@ def verify(
     Exit codes: 7 the metadata is damaged; 8 chunks or keys are missing, or another file is damaged.
     """
     require_linux()
+    if not os.path.isfile(file):
+        full_backup.note_if_gone(file, directory)
     if is_destination(file) or run_name:
         found = full_backup.verify(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
     else:

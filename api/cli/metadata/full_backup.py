@@ -14,9 +14,9 @@ from api.backup.add import add_run
 from api.backup.destination import Destination, Loss, Run
 from api.backup.locks import Lock
 from api.backup.mounts import is_beside_data
-from api.backup.opening import TARGET, is_remote, open_destination, root_folder, scratch_parent
+from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.verify import Verdict, report_damage, verify_content
+from api.backup.verify import Verdict, report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.metadata.verified import Verified, verify_backup
 from api.cli.options import config_of, dir_option, json_option, yes_option
@@ -228,6 +228,19 @@ def _print_removal(removal: Removal) -> None:
         say(f"the destination refuses to delete {what}, by object lock or for lack of the right")
 
 
+def note_if_gone(text: str, directory: str | None) -> None:
+    """Tell the cluster, if one runs here, that a destination has no run."""
+    with suppress(TrilithError, OSError):
+        if is_remote(text):
+            with open_backup(text, directory, None) as destination:
+                has_runs = bool(destination.run_names())
+        else:
+            has_runs = (runs := root_folder(text) / "runs").exists() and any(runs.iterdir())
+        if not has_runs:
+            quiet()
+            report_absence(canonical(text), config_of(directory))
+
+
 @contextmanager
 def open_backup(
     text: str,
@@ -242,7 +255,7 @@ def open_backup(
     the next run and the cluster learn of the damage that the block has found."""
     quiet()
     if not is_remote(text) and not root_folder(text).is_dir():
-        raise Refused("NoSuchRun", f"{text} has no full backup", detail={"status": "404"})
+        raise Refused("NoSuchRun", f"{text} has no full backup; its drive may not be mounted", detail={"status": "404"})
     config = None
     if directory is not None or text.startswith(TARGET):
         config = config_of(directory)

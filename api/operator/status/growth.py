@@ -9,6 +9,9 @@ from cluster.text import human_seconds
 WARNING_S = 14 * 86400
 """Chosen: the time to get a drive."""
 
+AHEAD_MAX = 24
+"""A warning looks ahead at most this multiple of the measured time, so that one large upload causes none (chosen)."""
+
 _GROWTH: tuple[Row[GrowthFacts], ...] = (
     ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),
     ("trilith_full_in_seconds", "The time until the drives are full at that rate.", lambda one: one.full_in_s),
@@ -18,7 +21,7 @@ _GROWTH: tuple[Row[GrowthFacts], ...] = (
 def report_growth(growth: Growth, facts: StatusFacts, report: Report) -> None:
     """The facts must already have the usable space."""
     facts.growth = found = growth.facts(_room_bytes(facts))
-    if found and found.full_in_s and found.full_in_s < WARNING_S:
+    if found and found.full_in_s and found.full_in_s < min(WARNING_S, AHEAD_MAX * found.measured_s):
         text = f"the drives are full in about {human_seconds(found.full_in_s)} at the rate of the last"
         report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
     report.measure(_GROWTH, [found] if found else [])

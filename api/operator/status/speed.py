@@ -35,7 +35,8 @@ def read(survey: Survey, report: Report) -> None:
         _report_host(survey, host, own, report)
         if any(one.lacks_processor or one.faults_per_s for one in own):
             strained.add(host.name)
-        if times := [one.round_trip_s for one in survey.daemons if one.name in host.disks and one.round_trip_s]:
+        daemons = (one for one in survey.daemons if host.state != "down" and one.name in host.disks)
+        if times := [one.round_trip_s for one in daemons if one.round_trip_s]:
             trips[host.name] = min(times)
     here = facts.own_host.name if facts.own_host else ""
     for name, trip_s in trips.items():

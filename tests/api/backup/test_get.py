@@ -145,6 +145,19 @@ async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(t
         await site.assert_readable("newer")
 
 
+@pytest.mark.exhaustive
+async def test_a_damaged_file_is_replaced_although_it_has_the_saved_date(tmp_path):
+    async with with_s3(tmp_path) as (site, _):
+        await site.put("a")
+        await site.add()
+        await get(site, "default/a", folder := tmp_path / "out")
+        before, date_ns = files_in(folder), (folder / "a").stat().st_mtime_ns
+        flip(folder / "a")
+        os.utime(folder / "a", ns=(date_ns, date_ns))
+        assert [(await get(site, "default/a", folder))["restored"] for _ in range(2)] == [1, 0]
+        assert files_in(folder) == before
+
+
 async def test_the_write_of_a_client_during_the_command_stays(tmp_path, monkeypatch):
     def write_first(*arguments, write=version_writer.VersionWriter.write):
         s3.send("PUT", "/default/a", b"meanwhile", {}).body()
