@@ -67,7 +67,8 @@ def test_down_leaves_no_process_or_socket_and_the_next_start_has_the_data(small:
     assert alive(before) == []
     assert not (small.folder / "endpoints.json").exists()
     assert not sockets.exists()
-    assert {path.suffix for path in (small.folder / "run").iterdir()} <= {".log", ".lock", ".out", ".keys"}
+    left = {path.suffix or path.name for path in (small.folder / "run").iterdir()}
+    assert left <= {".log", ".lock", ".out", ".keys", "location"}
     assert "NotRunning" in small.command("status", str(small.folder), check=False).stderr
     small.command("down", str(small.folder))  # repeating it is no error
     small.up()

@@ -88,7 +88,7 @@ def test_without_its_cluster_key_a_cluster_serves_only_root_and_new_users_and_na
     assert refused.returncode == CommandExit.REFUSED
     subprocess.run(refused.stderr.split("`")[-2], shell=True, check=True)
     cluster.up()
-    said = as_user(cluster, lea, "ls", code=7)
+    said = as_user(cluster, lea, "ls", code=5)
     assert "another cluster key" in said
     assert lea[1] not in said
     assert "another cluster key" in (cluster.folder / "run" / "api-1.log").read_text()
@@ -99,4 +99,4 @@ def test_without_its_cluster_key_a_cluster_serves_only_root_and_new_users_and_na
     away.rename(key)
     cluster.up()
     as_user(cluster, lea, "ls")
-    as_user(cluster, mia, "ls", code=7)
+    as_user(cluster, mia, "ls", code=5)
