@@ -8,13 +8,14 @@ import gc
 import json
 import os
 import random
+import re
 import secrets
 import shutil
 import signal
 import tempfile
 from contextlib import closing
 from functools import partial
-from itertools import count, pairwise
+from itertools import count
 from pathlib import Path
 
 import trio
@@ -26,10 +27,9 @@ from api.app import Apps, compose
 from api.process import Ports, start_services
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
-from chunkd.__main__ import open_store
 from chunkd.server import ChunkServer
 from chunkd.store import layout
-from chunkd.store.layout import DEFAULT_SPACE
+from chunkd.store.store import Store
 from cluster import identity
 from cluster.config import (
     FILE_NAME,
@@ -44,7 +44,7 @@ from cluster.config import (
     StewardConfig,
     dump,
 )
-from cluster.disk import Disk
+from cluster.disk import Disk, StrPath
 from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
 from cluster.log import configure
 from cluster.process import allow_open_files
@@ -64,8 +64,6 @@ def main(*, like_minio: bool) -> None:
     """Serve until standard input ends, or has anything but empty lines. Print the URLs and keys for each store."""
     signal.alarm(_START_S)
     os.fsync = os.fdatasync = lambda fd: None  # no store outlives its process
-    Disk.sync_filesystem = lambda *_: None  # type: ignore[method-assign]  # it would wait for other programs' files
-    layout.require_empty = lambda *_: None  # it would list 256 empty folders
     configure("api", "api-1")
     allow_open_files()
     ports, key = (
@@ -77,20 +75,37 @@ def main(*, like_minio: bool) -> None:
     gc.enable()
     is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40  # the sockets lie below it
     with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
-        for used, fresh in pairwise(Path(parent, str(number)) for number in count()):
-            if not trio.run(_run_store, _config(str(used), like_minio=like_minio), key, ports):
+        for number in count():
+            if not trio.run(_run_store, _config(f"{parent}/{number}", like_minio=like_minio), key, ports):
                 return
-            _keep_chunk_folders(used, fresh)
 
 
-def _keep_chunk_folders(used: Path, fresh: Path) -> None:
-    """Empty the disk's 256 folders, and move them to the next store. Making them anew takes 40 ms (measured)."""
-    source, target = (layout.Layout(one / "chunk-1").space(DEFAULT_SPACE) for one in (used, fresh))
-    for folder in os.scandir(source):
-        for file in os.scandir(folder):
-            os.unlink(file)
-    target.parent.mkdir(parents=True)
-    source.rename(target)
+class _ScratchDisk(Disk):
+    """Makes each of the 256 folders of chunks only for its first file. Making them all takes 40 ms (measured)."""
+
+    def make_new_directory(self, directory: StrPath) -> None:
+        if not re.search(r"/[0-9a-f]{2}$", os.fspath(directory)):
+            super().make_new_directory(directory)
+
+    def rename(self, source: Path, target: Path) -> None:
+        target.parent.mkdir(exist_ok=True)
+        super().rename(source, target)
+
+    def sync_filesystem(self, path: Path) -> None:
+        """Does nothing, because it would wait for the files of other programs."""
+
+
+def _new_chunk_store(config: Config, node: ChunkdConfig) -> Store:
+    folder, disk = config.path(node.directory), _ScratchDisk()
+    layout.prepare(folder, config.cluster_id, node.disk_id, disk=disk)
+    return Store(
+        folder,
+        cluster_id=config.cluster_id,
+        disk_id=node.disk_id,
+        limits=config.limits,
+        timings=config.timings,
+        disk=disk,
+    )
 
 
 def _config(folder: str, *, like_minio: bool) -> Config:
@@ -129,11 +144,10 @@ async def _run_store(config: Config, key: identity.Credentials, ports: Ports) ->
     identity.write_credentials(config.path(config.identity.credentials), key)
     identity.make_cluster_key(key_file)
     prepare(config, node)
-    layout.prepare(config.path(disk.directory), config.cluster_id, disk.disk_id)
     apps = compose(config, "api-1", me("api-1"), key, identity.read_cluster_key(key_file))
     with (
         closing(Member(config, node, me(node.name), random=_NoWait())) as member,
-        closing(open_store(disk, config)) as chunks,
+        closing(_new_chunk_store(config, disk)) as chunks,
     ):
         async with trio.open_nursery() as nursery:
             await nursery.start(member.run)
