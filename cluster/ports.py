@@ -189,7 +189,10 @@ def _hold(listen: str, stack: contextlib.ExitStack) -> str:
             held.bind(address)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
-            hint = "choose another with --port or --admin-port (0: any free one)"
+            hint = (
+                "stop its program, or choose another: with --port or --admin-port for `up` (0: any free one), with "
+                "--address or --console-address for `server`, or else in cluster.toml"
+            )
             raise Refused("PortInUse", f"cannot listen on {listen}: the port is in use; {hint}") from error
         raise Refused("CannotListen", f"cannot listen on {listen}: {error.strerror}") from error
     return join_listen(host, held.getsockname()[1])
