@@ -102,6 +102,7 @@ def _of_iam() -> list[tuple[str, Ask]]:
             given["PolicyDocument"] = _VALUES["AssumeRolePolicyDocument"]
         found[action] = Ask(name, operation.service, parameters=given)
     del found["sts:GetCallerIdentity"]  # no policy can deny it
+    del found["sts:AssumeRoleWithClientGrants"]  # it has neither a caller nor a role whose policy could
     also = [
         ("iam:PassRole", "iam:AddRoleToInstanceProfile"),
         *((f"iam:Tag{kind}", f"iam:Create{kind}") for kind in ("Policy", "InstanceProfile", "User", "Role")),
