@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from api.access.policies.actions import ACTIONS, actions_of
-from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED
+from api.access.policies.condition_keys import CALL, SESSION_CLAIMS, SUPPLIED
 from api.access.policies.document import Policy
 from api.access.principal import account_id
 from tests.api.access.conditions.requests import BOUNDARY_ARN, POLICY_ARN, REQUESTS, Ask
@@ -295,7 +295,7 @@ async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: py
     seen, deny = set(), Policy.deny
 
     def noting(policy, action, arn, context, names=None):
-        seen.update(context)
+        seen.update({*context} - {CALL})  # only translated policies of MinIO name it
         return deny(policy, action, arn, context, names)
 
     monkeypatch.setattr(Policy, "deny", noting)
