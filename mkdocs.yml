@@ -102,6 +102,7 @@ nav:
       - s3.md
       - compatibility.md
       - rest-api.md
+      - evidence.md
       - comparison.md
       - internals/benchmarks.md
   - Internals:

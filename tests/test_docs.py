@@ -65,6 +65,15 @@ def test_pages_that_the_source_names_exist() -> None:
     assert [page for page in sorted(named) if not (ROOT / page).exists()] == []
 
 
+def test_the_architecture_has_one_row_for_each_package() -> None:
+    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    listed = _FILE.findall(" ".join(re.findall(r"^\| (.+?) \|", page, re.MULTILINE)))
+    tops = (*PRODUCT, "chaos")
+    packages = [f"{top}/{file.parent.name}/" for top in tops for file in (ROOT / top).glob("*/__init__.py")]
+    assert packages
+    assert [package for package in sorted(packages) if listed.count(package) != 1] == []
+
+
 def shown(name: str, value: float | None) -> str:
     """A default as the page writes it, with the unit in the key's name."""
     if value is None:
