@@ -2,6 +2,7 @@
 
 import os
 import shlex
+from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
@@ -21,9 +22,10 @@ from cluster.local.hosts import is_this_host
 from cluster.local.restored import ASIDE, find_restored
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
-from metaraft.raft.membership import RESIZE_LEVEL
+from metaraft.mirror.writer import Notes, read_notes
+from metaraft.raft.membership import RESIZE_LEVEL, is_batch
 from metaraft.recovery.rebuild import no_metadata
-from metaraft.recovery.sources import Source
+from metaraft.recovery.sources import Position, Source
 
 
 def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
@@ -65,7 +67,20 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
                 f"{path} belongs to cluster {cluster_id}, and {newest.path} to cluster {newest.cluster_id}; give only "
                 "the folders and the backup of one cluster",
             )
-    return [newest] if wanted == str(newest.path) else chosen
+    if wanted != str(newest.path):
+        return chosen
+    return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
+
+
+def _extends_lost_changes(other: Source, wanted: Source) -> bool:
+    """Whether both mirrors have changes that their members have lost, and `other` has more of the same changes. A
+    follower's mirror may end a moment before the leader's. Members that were set back use the same terms and indexes
+    again, so the entries themselves are compared."""
+    both = other, wanted
+    if other.end <= wanted.end or not all(one.mirror and (read_notes(one.path) or Notes()).is_ahead for one in both):
+        return False
+    last = deque((entry for entry in wanted.entries(Position()) if is_batch(entry.data)), maxlen=1)
+    return bool(last) and last[0] in other.entries(Position())
 
 
 def _only_damaged(found: Remains, wanted: str | None) -> list[Source]:

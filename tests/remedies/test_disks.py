@@ -277,8 +277,13 @@ def test_the_folders_of_the_members_are_set_back(site):
         for member, image in images.items():
             shutil.copytree(member, image)
     site.wait_ok()
-    body = site.put("later")
+    site.put("mirrored")
+    time.sleep(3)
+    first = min(site.folder.parent.glob("*/disk/mirrors/*.1.*/base"))
+    size, body = first.stat().st_size, site.put("later")
+    time.sleep(3)
     with site.stopped():
+        first.write_bytes(first.read_bytes()[:size])  # a follower may not learn of the last commit
         for member, image in images.items():
             shutil.rmtree(member)
             image.rename(member)

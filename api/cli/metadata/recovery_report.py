@@ -173,13 +173,17 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
         f"Changes after {iso_time(state.state_time_ms)} are lost, even if they were acknowledged. They may include a "
         "withdrawn key or a legal hold."
     )
-    for one in own:
-        if one.kind != "member" and one.end.entry > state.index and not one.damage:
-            yield f"{one.path} has changes that this state lacks, as after a return to an old image. --from chooses it."
+    ahead = [one.path for one in own if one.kind != "member" and one.end.entry > state.index and not one.damage]
+    for path in ahead:
+        yield f"{path} has changes that this state lacks, as after a return to an old image. --from chooses it."
+    stopped = [one for one in own if one.mirror and not one.damage and one.mirror.stopped_cleanly()]
     if "member" in kinds and len(latest.assignments) != 1:
         yield "The other members may have acknowledged changes without this one."
-    elif any(one.mirror and not one.damage and one.mirror.stopped_cleanly() for one in newest):
-        yield "The mirror ends with a clean stop. If the whole cluster has not run since, there are no such changes."
+    elif not ahead and any(one in stopped for one in newest):
+        if latest.assignments.keys() <= {one.mirror.slot for one in stopped if one.mirror}:
+            yield "The mirror ends with a clean stop. If the cluster has not run since, there are no such changes."
+        else:
+            yield "The mirror ends with a clean stop, but the mirror of a follower can lack the last second."
     elif "mirror" in kinds:
         yield "A mirror lacks the last second before a crash, or more if its drive had failed."
     if voters := findings.voters:
