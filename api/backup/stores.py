@@ -200,14 +200,17 @@ class BucketStore(Store):
         return False
 
     def retention(self, file: Listed) -> Retention | None:
-        """The retention of a file, as the file or else the bucket's default shows it. Each needs another right."""
+        """The retention of a file, as the file or else the bucket's default shows it. Each needs another right.
+        Raises Refused if the bucket has versions, and so may be locked, but the key has neither right."""
         with self._client() as client:
-            found = lock_in(client.headers("HEAD", self._path(file.name))).retention
-            if found is not None:
+            headers = client.headers("HEAD", path := self._path(file.name))
+            if (found := lock_in(headers).retention) is not None:
                 return found
             try:
                 default = parse_configuration(client.document(path_of(self._bucket), {"object-lock": ""})).default
-            except TrilithError:  # stores without object lock answer in many ways
+            except TrilithError as error:  # stores without object lock answer in many ways
+                if status_of(error) == "403" and headers.get("x-amz-version-id", "null") != "null":
+                    _require_readable_retention(client, path)
                 return None
         return None if default is None else default.starting(int(1000 * file.written_s))
 
@@ -261,3 +264,12 @@ class _Body:
     def read(self, size: int, /) -> bytes:
         start, self._offset = self._offset, self._offset + self._allow(size)
         return self._data[start : self._offset]
+
+
+def _require_readable_retention(client: S3Client, path: str) -> None:
+    try:
+        client.document(path, {"retention": ""})
+    except TrilithError as error:
+        if status_of(error) == "403":
+            message = "without s3:GetObjectRetention, the key cannot see whether the bucket is locked"
+            raise Refused("AccessDenied", message) from error

@@ -23,6 +23,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup, SetBackupSchedule, StartBackup
 from metaraft.protocol.locks import DAY_MS, BucketLock, DefaultRetention
 from tests.api.backup.site import blocking, flip, restored_site, running_site, trilith
+from tests.api.s3.permissions.users import user
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import CLUSTER_KEY
 from tests.clients.other_stores import minio
@@ -191,6 +192,31 @@ async def test_a_schedule_sends_everything_anew_if_the_key_of_the_earlier_runs_i
             await blocking(add.repeat_upkeep, site.config, url, 1)
             assert not (await site.record()).needs_upkeep
             await site.command("backup", "verify", url, "--read")
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("may_read", [False, True])
+async def test_a_key_that_cannot_see_whether_its_bucket_is_locked_is_reported(may_read, tmp_path, monkeypatch):
+    actions = [
+        "s3:GetObject",
+        "s3:PutObject",
+        "s3:DeleteObject*",
+        "s3:ListBucket",
+        *["s3:GetObjectRetention"] * may_read,
+    ]
+    async with running_site(tmp_path) as other, served(other.cluster) as access:
+        with S3Client(access) as s3:
+            await blocking(
+                lambda: s3.send("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
+            )
+        key = await user(other.cluster, "backup", {"Effect": "Allow", "Action": actions, "Resource": "*"})
+        monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", key.access)
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", key.secret)
+        async with running_site(f"{access.endpoint}/vault") as site:
+            await site.put("a")
+            problem = (await scheduled_run(site)).not_removed
+            assert not problem if may_read else "without s3:GetObjectRetention" in problem
 
 
 @pytest.mark.clients
