@@ -1,6 +1,7 @@
 """The problems of backups, and the faults from which a schedule finds its own way out."""
 
 import errno
+import time
 
 import pytest
 
@@ -121,3 +122,14 @@ def test_a_schedule_makes_room_on_a_full_destination():
     FolderStore.write = write_if_room
     site.problem("No space left", "backup add")
     site.wait_ok()
+
+
+@pytest.mark.simulated
+def test_a_backup_grows_older_while_the_metadata_is_read_only():
+    (site := Site()).start()
+    back_up(site)
+    site.servers[0].drives[0].failing_syncs = 10**9
+    site.http.s3("PUT", "/files/refused", b"x")
+    wait(site.status, lambda found: "only reads work" in str(found))
+    time.sleep(100)
+    assert wait(site.status, lambda found: found.get("backups"))["backups"][0]["age_s"] >= 100

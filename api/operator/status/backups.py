@@ -1,5 +1,7 @@
 """Backups in the status: the last good one of each destination, runs in progress, and schedules that fail."""
 
+import time
+
 from api.http.counters import Row
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import Report, Survey
@@ -35,7 +37,10 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     found = await survey.calls.read_or(ListBackups(), BackupsFound())
     if not found.is_recorded:
         return
-    survey.facts.backups = facts = [_facts(record, found.now_ms) for record in found.records]
+    now_ms = found.now_ms
+    if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
+        now_ms = max(now_ms, int(1000 * time.time()))  # the clock of read-only metadata stands still
+    survey.facts.backups = facts = [_facts(record, now_ms) for record in found.records]
     report.measure(_ALL, [facts])
     report.measure(_EACH, facts, destination="destination")
     newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
