@@ -29,7 +29,7 @@ help:
 	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
 	@echo 'make test-full  all other tests, from where it stopped; PARTS=... chooses among: $(PARTS)'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make bench      Trilith beside MinIO, on three hosts and on one machine; MINIO=... chooses rows and options'
+	@echo 'make bench      Trilith beside MinIO, on one folder, three hosts and one machine; MINIO=... chooses rows and options'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'
 	@echo 'make setup      the environment in $(VENV)'

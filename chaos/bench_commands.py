@@ -150,15 +150,15 @@ def compare_with_minio(
     folder: Path,
     json_file: Path | None,
 ) -> None:
-    """Compare Trilith with MinIO, on three hosts with HTTPS and on one machine.
+    """Compare Trilith with MinIO: on one folder, on three hosts with HTTPS, and on one machine.
 
-    Prints two Markdown tables with the chosen rows (default: all). It needs the programs `minio` and `go`, which
+    Prints Markdown tables with the chosen rows (default: all). It needs the programs `minio` and `go`, which
     `make bench` installs. The hosts are network namespaces, which need root.
     """
-    if only == "machine" and (missing := set(rows) - set(tables.TABLES[only].workloads)):
+    if only and (missing := set(rows) - set(tables.TABLES[only].workloads)):
         raise click.UsageError(f"Only the table of three hosts has the row {missing.pop()}.")
-    if only != "machine" and os.geteuid() != 0:
-        raise Refused("NoNamespaces", "three hosts are network namespaces, which need root; --table machine does not")
+    if only in (None, "hosts") and os.geteuid() != 0:
+        raise Refused("NoNamespaces", "three hosts are network namespaces, which need root; --table server does not")
     version = output_of("minio", "--version").splitlines()[0]
     client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
     click.echo(f"{python_text()}\n{version}")

@@ -37,9 +37,9 @@ class Servers:
         return cls(tuple(pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None))
 
     def cpu_s(self) -> float:
-        """User and system time of all so far (proc_pid_stat(5): utime, stime)."""
+        """The CPU time of all and of their ended children so far (proc_pid_stat(5): utime to cstime)."""
         stats = (Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split() for pid in self.pids)
-        return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+        return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK")
 
     @asynccontextmanager
     async def memory_peak(self) -> AsyncIterator[Peak]:

@@ -1,9 +1,11 @@
-"""Starts Trilith and MinIO side by side, on three hosts or on one machine. Both store their data with redundancy."""
+"""Starts Trilith and MinIO side by side, on one folder, on one machine with redundancy, or on three hosts."""
 
 import os
+import secrets
 import ssl
 import subprocess
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
@@ -32,11 +34,11 @@ _DISKS = 2  # on each host
 
 @dataclass(frozen=True)
 class Store:
-    """A running store, with its processes by role."""
+    """A running store, and a function that finds its present processes by role."""
 
     name: str
     access: Access
-    roles: dict[str, Servers]
+    roles: Callable[[], dict[str, Servers]]
 
 
 @contextmanager
@@ -63,7 +65,7 @@ def on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
         processes = []
         for host in HOSTS:
             with entered(host):
-                processes.append(stop.enter_context(_minio_process(folder, minios[host], drives)))
+                processes.append(stop.enter_context(_server_process(folder, minios[host], drives)))
         cluster.wait_until(lambda: all(_is_ready(folder, minio, processes) for minio in minios.values()))
         yield _trilith(access, [*hosts.values()]), _minio(minios[first], processes)
 
@@ -73,26 +75,45 @@ def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
     """Trilith as `trilith up` starts it, and MinIO with four drives, both with HTTP. Raises Unavailable."""
     with LocalCluster.for_machine(folder / "cluster") as cluster:
         minio = replace(cluster.access(), endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
-        with _minio_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
+        with _server_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
             cluster.wait_until(lambda: _is_ready(folder, minio, [process]))
             yield _trilith(cluster.access(), [cluster]), _minio(minio, [process])
 
 
+@contextmanager
+def on_one_folder(folder: Path) -> Iterator[tuple[Store, Store]]:
+    """`trilith server` and `minio server`, each on one folder and with HTTP. Raises Unavailable."""
+    *ports, console = free_ports(3)
+    ours, minio = (Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16)) for port in ports)
+    cluster = LocalCluster(folder / "cluster")
+    arguments = f"--console-address=127.0.0.1:{console}", str(cluster.folder)
+    with (
+        _server_process(folder, ours, arguments, (sys.executable, "-P", "-m", "api.cli.main")) as server,
+        _server_process(folder, minio, [f"{folder}/minio-1"]) as process,
+    ):
+        cluster.wait_until(lambda: _is_ready(folder, ours, [server]) and _is_ready(folder, minio, [process]))
+        yield _trilith(ours, [cluster]), _minio(minio, [process])
+
+
 def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:
-    files = [file for host in hosts for file in host.folder.glob("run/*.pid")]
-    roles = {
-        role: Servers(tuple(pid for file in files if file.name.startswith(prefixes) and (pid := read_pid(file))))
-        for role, prefixes in ROLES.items()
-    }
+    def roles() -> dict[str, Servers]:
+        files = [file for host in hosts for file in host.config.path(host.config.run).glob("*.pid")]
+        return {
+            role: Servers(tuple(pid for file in files if file.name.startswith(prefixes) and (pid := read_pid(file))))
+            for role, prefixes in ROLES.items()
+        }
+
     return Store("Trilith", access, roles)
 
 
 def _minio(access: Access, processes: Sequence[subprocess.Popen[bytes]]) -> Store:
-    return Store("MinIO", access, {"server": Servers(tuple(process.pid for process in processes))})
+    return Store("MinIO", access, lambda: {"server": Servers(tuple(process.pid for process in processes))})
 
 
 @contextmanager
-def _minio_process(folder: Path, access: Access, drives: Sequence[str]) -> Iterator[subprocess.Popen[bytes]]:
+def _server_process(
+    folder: Path, access: Access, arguments: Sequence[str], program: Sequence[str] = ("minio",)
+) -> Iterator[subprocess.Popen[bytes]]:
     environ = {
         "PATH": os.environ["PATH"],
         "HOME": str(folder),
@@ -103,20 +124,20 @@ def _minio_process(folder: Path, access: Access, drives: Sequence[str]) -> Itera
         "MINIO_CI_CD": "1",  # accepts drives that are folders on the system's disk
     }
     address = access.endpoint.partition("//")[2]
-    line = ["minio", "server", "--quiet", f"--certs-dir={folder}/certificates", f"--address={address}", *drives]
+    line = [*program, "server", "--quiet", f"--certs-dir={folder}/certificates", f"--address={address}", *arguments]
     with (
-        (folder / "minio.log").open("a") as log,
+        (folder / "servers.log").open("a") as log,
         subprocess.Popen(line, env=environ, stdout=log, stderr=log) as process,  # noqa: S603 - our own arguments
     ):
         try:
             yield process
         finally:
-            process.kill()
+            process.terminate()
 
 
 def _is_ready(folder: Path, minio: Access, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
     if any(process.poll() is not None for process in processes):
-        raise Unavailable("BenchmarkFailed", f"MinIO did not start: {(folder / 'minio.log').read_text()[-1000:]}")
+        raise Unavailable("BenchmarkFailed", f"a server did not start: {(folder / 'servers.log').read_text()[-1000:]}")
     opener = build_opener(ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=minio.ca_file)))
     try:
         with opener.open(f"{minio.endpoint}/minio/health/cluster", timeout=5):

@@ -1,4 +1,4 @@
-"""The two tables of the comparison. Both stores run all the time, and take turns in each round."""
+"""The tables of the comparison. Both stores run all the time, and take turns in each round."""
 
 import tempfile
 from collections.abc import Callable, Sequence
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from chaos.bench.cpu_profile import Profiler
-from chaos.bench.minio.stores import BUCKET, Store, on_one_machine, on_three_hosts
+from chaos.bench.minio.stores import BUCKET, Store, on_one_folder, on_one_machine, on_three_hosts
 from chaos.bench.minio.workloads import WORKLOADS, Speed, measure
 
 
@@ -24,6 +24,7 @@ class Table:
 
 _REPLICATED = [name for name, workload in WORKLOADS.items() if workload.bucket == BUCKET]
 TABLES = {
+    "server": Table("`server` on one folder with HTTP", on_one_folder, _REPLICATED),
     "hosts": Table("Three hosts with HTTPS", on_three_hosts, [*WORKLOADS]),
     "machine": Table("One machine with HTTP", on_one_machine, _REPLICATED),
 }
@@ -50,7 +51,7 @@ def run(folder: Path, table: Table, client: Path, profiler: Profiler | None, don
                 theirs.append(measure(client, minio, name, table.seconds))
             row = Row(WORKLOADS[name].title, WORKLOADS[name].clients, Speed.median_of(ours), Speed.median_of(theirs))
             if profiler is not None:  # in a further round, because sampling slows the servers
-                pids = [pid for servers in trilith.roles.values() for pid in servers.pids]
+                pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
                 measure(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.shares()
             done(row)

@@ -13,12 +13,12 @@ from typing import Self
 from chaos.bench.minio.stores import BUCKET, CODED_BUCKET, Store
 from chaos.harness.programs import output_of
 from cluster.errors import Unavailable
-from cluster.limits import KIB, MIB
+from cluster.limits import GIB, KIB, MIB
 
 
 @dataclass(frozen=True)
 class Workload:
-    """An operation that several clients repeat. Before each round, the `stored` objects that it reads are written."""
+    """An operation that several clients repeat. The `stored` objects that it reads are written first."""
 
     title: str
     operation: str
@@ -29,12 +29,21 @@ class Workload:
 
 
 WORKLOADS = {
+    "put-single": Workload("PUT 4 KiB", "put", 1, 4 * KIB),
     "put-small": Workload("PUT 4 KiB", "put", 16, 4 * KIB),
+    "put-trailer": Workload("PUT 4 KiB, as AWS's SDKs send it", "trailer", 16, 4 * KIB),
     "get-small": Workload("GET 4 KiB", "get", 16, 4 * KIB, 1000),
+    "get-crowd": Workload("GET 4 KiB", "get", 256, 4 * KIB, 1000),
+    "connect": Workload("GET 4 KiB, on a new connection", "connect", 16, 4 * KIB, 1000),
     "head": Workload("HEAD", "head", 16, 4 * KIB, 1000),
+    "put-medium": Workload("PUT 1 MiB", "put", 16, MIB),
+    "get-medium": Workload("GET 1 MiB", "get", 16, MIB, 64),
+    "range": Workload("range of 64 KiB to 1 MiB", "range", 16, 64 * MIB, 1),
     "put-large": Workload("PUT 8 MiB", "put", 8, 8 * MIB),
+    "put-coded": Workload("PUT 8 MiB, coded 4+2", "put", 8, 8 * MIB, 0, CODED_BUCKET),
     "get-large": Workload("GET 8 MiB", "get", 8, 8 * MIB, 32),
     "get-coded": Workload("GET 8 MiB, coded 4+2", "get", 8, 8 * MIB, 32, CODED_BUCKET),
+    "get-huge": Workload("GET 1 GiB", "get", 1, GIB, 1),
     "parts": Workload("64 MiB in parts", "parts", 4, 64 * MIB),
     "mixed": Workload("mixed 64 KiB", "mixed", 16, 64 * KIB, 1000),
 }
@@ -81,9 +90,9 @@ def measure(
             assert process.stdout is not None
             process.stdout.readline()  # the objects are stored
             with around or nullcontext():
-                before_s = {role: servers.cpu_s() for role, servers in store.roles.items()}
+                before_s = {role: servers.cpu_s() for role, servers in store.roles().items()}
                 output, error = process.communicate("\n")
-                used_s = {role: servers.cpu_s() - before_s[role] for role, servers in store.roles.items()}
+                used_s = {role: servers.cpu_s() - before_s[role] for role, servers in store.roles().items()}
         finally:
             process.kill()
     if process.returncode:

@@ -28,10 +28,11 @@ def assert_nothing_is_left(folder):
     assert str(folder) not in subprocess.check_output(["ps", "-eww", "-o", "args"], text=True)
 
 
-@pytest.mark.parametrize(("table", "rows"), [pytest.param("hosts", 8, marks=NEEDED), ("machine", 7)])
+@pytest.mark.parametrize(("table", "rows"), [pytest.param("hosts", 17, marks=NEEDED), ("machine", 15), ("server", 15)])
 def test_each_workload_gets_a_row(table, rows, tmp_path, monkeypatch):
     for name, workload in WORKLOADS.items():
-        monkeypatch.setitem(WORKLOADS, name, replace(workload, clients=1, stored=min(workload.stored, 2)))
+        small = replace(workload, clients=1, stored=min(workload.stored, 1), size=min(workload.size, 20 * 2**20))
+        monkeypatch.setitem(WORKLOADS, name, small)
     done = compare(tmp_path, f"--table={table}")
     assert done.exit_code == 0, done.output
     assert [line.count("|") for line in done.output.splitlines() if line.startswith("|")] == [12] * (2 + rows)

@@ -8,41 +8,52 @@ import (
 	"bytes"
 	"context"
 	cryptorand "crypto/rand"
+	"encoding/base64"
 	"encoding/binary"
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"log"
 	"math/rand/v2"
+	"net/http"
 	"net/url"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/signer"
 )
 
 const (
 	mib         = 1 << 20
+	chunk       = 8 * mib
+	region      = "us-east-1"
 	overtimeMax = 3 * time.Minute // to store the objects, and to finish the last operations
 )
 
 var (
 	endpoint  = flag.String("endpoint", "", "URL of the store")
 	bucket    = flag.String("bucket", "", "bucket, which is created if it is missing")
-	prefix    = flag.String("prefix", "", "start of all keys")
-	operation = flag.String("operation", "", "put, parts, get, head or mixed")
+	prefix    = flag.String("prefix", "", "start of the keys that the operation writes")
+	operation = flag.String("operation", "", "put, trailer, parts, get, connect, range, head or mixed")
 	clients   = flag.Int("clients", 1, "number of loops")
 	size      = flag.Int64("size", 4096, "bytes of each object")
 	stored    = flag.Int64("stored", 0, "number of objects to store first")
 	duration  = flag.Duration("duration", time.Second, "time in which operations begin")
 
-	operations = map[string]func(number int64){"put": put, "parts": putParts, "get": get, "head": head, "mixed": mixed}
+	operations = map[string]func(number int64){
+		"put": put, "trailer": putWithTrailer, "parts": putParts,
+		"get": get, "connect": get, "range": getRange, "head": head, "mixed": mixed,
+	}
 
-	ctx    = context.Background()
-	client *minio.Client
-	noise  []byte
+	ctx       = context.Background()
+	client    *minio.Client
+	transport *http.Transport
+	noise     []byte
 )
 
 func main() {
@@ -50,9 +61,11 @@ func main() {
 	flag.Parse()
 	time.AfterFunc(*duration+overtimeMax, func() { log.Fatal("the store has not responded in time") })
 	connect()
-	noise = make([]byte, *size+mib)
+	noise = make([]byte, min(*size, chunk)+mib)
 	cryptorand.Read(noise)
-	repeat(16, put, func(number int64) bool { return number < *stored })
+	store()
+	transport.CloseIdleConnections()
+	transport.DisableKeepAlives = *operation == "connect"
 	fmt.Println()
 	fmt.Scanln()
 	began := time.Now()
@@ -64,14 +77,27 @@ func main() {
 
 func connect() {
 	address := must(url.Parse(*endpoint))
+	transport = must(minio.DefaultTransport(address.Scheme == "https"))
+	transport.MaxIdleConnsPerHost = max(16, *clients)
 	client = must(minio.New(address.Host, &minio.Options{
 		Creds:        credentials.NewEnvAWS(),
 		Secure:       address.Scheme == "https",
 		BucketLookup: minio.BucketLookupPath,
-		Region:       "us-east-1",
+		Region:       region,
+		Transport:    transport,
 	}))
 	if !must(client.BucketExists(ctx, *bucket)) {
 		check(client.MakeBucket(ctx, *bucket, minio.MakeBucketOptions{}))
+	}
+}
+
+// store writes the objects that the operation reads, unless an earlier round has. It then reads each object once, so
+// that no store begins with a cold cache.
+func store() {
+	if _, err := client.StatObject(ctx, *bucket, key(0), minio.StatObjectOptions{}); err != nil {
+		for _, do := range []func(int64){put, get} {
+			repeat(16, do, func(number int64) bool { return number < *stored })
+		}
 	}
 }
 
@@ -91,22 +117,52 @@ func repeat(loops int, do func(int64), continues func(int64) bool) int64 {
 	return done.Load()
 }
 
-// key spreads the objects that are read over four folders.
+// key spreads the objects that are read over four folders. Workloads of one size share these objects.
 func key(number int64) string {
 	if *stored == 0 {
 		return fmt.Sprintf("%s/%d", *prefix, number)
 	}
-	return fmt.Sprintf("%s/%d/%06d", *prefix, number%*stored%4, number%*stored)
+	return fmt.Sprintf("stored-%d/%d/%06d", *size, number%*stored%4, number%*stored)
 }
 
-// upload sends random bytes. No two chunks of 8 MiB are equal, so a store cannot deduplicate them.
-func upload(key string, options minio.PutObjectOptions) {
+// content returns random bytes. No two chunks are equal, so a store cannot deduplicate them.
+func content() []byte {
 	body := make([]byte, *size)
-	copy(body, noise[rand.IntN(mib):])
-	for at := 0; at < len(body); at += 8 * mib {
+	for at := 0; at < len(body); at += chunk {
+		copy(body[at:], noise[rand.IntN(mib):])
 		binary.LittleEndian.PutUint64(body[at:], rand.Uint64())
 	}
-	must(client.PutObject(ctx, *bucket, key, bytes.NewReader(body), *size, options))
+	return body
+}
+
+func upload(key string, options minio.PutObjectOptions) {
+	must(client.PutObject(ctx, *bucket, key, bytes.NewReader(content()), *size, options))
+}
+
+// putWithTrailer sends what boto3 sends over HTTPS: after 100 Continue, an unsigned aws-chunked body inside the chunks
+// of HTTP, with a CRC32 as its trailer.
+func putWithTrailer(number int64) {
+	body := content()
+	sum := base64.StdEncoding.EncodeToString(binary.BigEndian.AppendUint32(nil, crc32.ChecksumIEEE(body)))
+	pieces := io.MultiReader(
+		bytes.NewReader(fmt.Appendf(nil, "%x\r\n%s\r\n", len(body), body)),
+		bytes.NewReader(fmt.Appendf(nil, "0\r\nx-amz-checksum-crc32:%s\r\n\r\n", sum)),
+	)
+	request := must(http.NewRequest("PUT", *endpoint+"/"+*bucket+"/"+key(number), pieces))
+	request.Header = http.Header{
+		"Content-Encoding":             {"aws-chunked"},
+		"X-Amz-Content-Sha256":         {"STREAMING-UNSIGNED-PAYLOAD-TRAILER"},
+		"X-Amz-Decoded-Content-Length": {fmt.Sprint(len(body))},
+		"X-Amz-Sdk-Checksum-Algorithm": {"CRC32"},
+		"X-Amz-Trailer":                {"x-amz-checksum-crc32"},
+	}
+	request = signer.SignV4(*request, os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY"), "", region)
+	request.Header.Set("Expect", "100-continue")
+	response := must(transport.RoundTrip(request))
+	defer response.Body.Close()
+	if text := must(io.ReadAll(response.Body)); response.StatusCode != http.StatusOK {
+		log.Fatalf("%s: %s", response.Status, text)
+	}
 }
 
 func put(number int64) {
@@ -118,10 +174,23 @@ func putParts(number int64) {
 }
 
 func get(number int64) {
-	object := must(client.GetObject(ctx, *bucket, key(number), minio.GetObjectOptions{}))
+	download(key(number), minio.GetObjectOptions{}, *size)
+}
+
+// getRange reads 64, 128, 256, 512 or 1,024 KiB at any offset, as a reader of Parquet does.
+func getRange(number int64) {
+	length := int64(mib) >> rand.IntN(5)
+	start := rand.Int64N(*size - length)
+	var options minio.GetObjectOptions
+	check(options.SetRange(start, start+length-1))
+	download(key(number), options, length)
+}
+
+func download(key string, options minio.GetObjectOptions, length int64) {
+	object := must(client.GetObject(ctx, *bucket, key, options))
 	defer object.Close()
-	if received := must(io.Copy(io.Discard, object)); received != *size {
-		log.Fatalf("%s has %d bytes instead of %d", key(number), received, *size)
+	if received := must(io.Copy(io.Discard, object)); received != length {
+		log.Fatalf("%s has %d bytes instead of %d", key, received, length)
 	}
 }
 
