@@ -6,7 +6,7 @@ request bodies without a limit and its response timeout cuts long downloads.
 
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import trio
@@ -337,16 +337,15 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
-    # The console reaches a second instance of the operator API, which has two more subjects.
+    # The console reaches a second instance of the operator API, which has two more subjects. Its first use builds it.
     more = [history_blueprint(events, name), traffic_blueprint(traffic, name)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
-    behind_gate = operator_app(
-        authenticator, administrators, blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()}
-    )
+    subjects = SUBJECTS | {b"events": (), b"traffic": ()}
+    behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))
     zips = Zips(router.native.handle, config.limits, _deadline_s(config))
     gate = Gate(
         router.native.handle,
-        behind_gate.respond,
+        lambda request: behind_gate().respond(request),
         router.s3.handle,
         router.iam.handle,
         zips,

@@ -14,10 +14,11 @@ import shutil
 import signal
 import tempfile
 from contextlib import closing
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from pathlib import Path
 
+import lmdb
 import trio
 
 import api.__main__  # noqa: F401 - imports Quart without its unused parts
@@ -30,7 +31,7 @@ from api.server.sockets import BatchListener, address_of, bind
 from chunkd.server import ChunkServer
 from chunkd.store import layout
 from chunkd.store.store import Store
-from cluster import identity
+from cluster import identity, machine
 from cluster.config import (
     FILE_NAME,
     FORMAT,
@@ -63,7 +64,7 @@ _STEWARD_AFTER_S = 0.3
 def main(*, like_minio: bool) -> None:
     """Serve until standard input ends, or has anything but empty lines. Print the URLs and keys for each store."""
     signal.alarm(_START_S)
-    os.fsync = os.fdatasync = lambda fd: None  # no store outlives its process
+    _make_stores_cheap()
     configure("api", "api-1")
     allow_open_files()
     ports, key = (
@@ -78,6 +79,13 @@ def main(*, like_minio: bool) -> None:
         for number in count():
             if not trio.run(_run_store, _config(f"{parent}/{number}", like_minio=like_minio), key, ports):
                 return
+
+
+def _make_stores_cheap() -> None:
+    """No store outlives its process, so nothing is synced. All stores share one reading of the machine's limits."""
+    vars(machine).update(cores=cache(machine.cores), memory_limit=cache(machine.memory_limit))
+    os.fsync = os.fdatasync = lambda fd: None
+    vars(lmdb).update(open=partial(lmdb.open, sync=False))
 
 
 class _ScratchDisk(Disk):
