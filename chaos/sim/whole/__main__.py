@@ -90,4 +90,5 @@ def _limit_process() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with suppress(KeyboardInterrupt):  # the command that has started this program reports it
+        main()
