@@ -92,7 +92,7 @@ class SyncTimes:
         return UsualSync(whole[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
 
     def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
-        """Call `sync`, which takes the place of so many `shares`."""
+        """Call `sync` and measure it. `shares` is the number of single syncs that this call replaces."""
         before = _processor_times() if self.last_s > _EXAMINED_S else ()
         began = time.perf_counter()
         sync()

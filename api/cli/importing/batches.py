@@ -27,7 +27,7 @@ class Batches:
         self._bytes = 0
 
     def offer(self, versions: Versions) -> bool:
-        """Take a key with these versions, if it has only one, and that one is `plain`."""
+        """Add a key to the batch if the key has a single, `plain` version."""
         if len(versions) > 1 or (version := versions[0]).plain is None:
             return False
         self._waiting.append(version)
