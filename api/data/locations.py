@@ -58,7 +58,7 @@ class Locations:
                 self._stripes, self._stripes_at = {(scheme, one.chunk_id): one for one in listed.stripes}, now
             found = self._stripes.get((scheme, chunk_id))
         else:
-            if now > page.read_at + self._renew_s:
+            if chunk_id not in page.holders or now > page.read_at + self._renew_s:
                 chunk_ids = _ids(page, number, _HOLDERS_MAX)
                 holders = await self._holders(scheme, chunk_ids)
                 page.holders.update({one: holders.get(one, ()) for one in chunk_ids})

@@ -77,8 +77,7 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
     for ref in chunks:
         if at >= stop:
             break
-        first, last = max(start, at), min(stop, at + ref.length)
-        if first < last:
+        if at + ref.length > start and (first := max(start, at)) < (last := min(stop, at + ref.length)):
             offset = ref.offset + first - at
             found.append(Segment(ref.chunk_id, offset, last - first, scheme, ref.chunk_bytes, ref.frames))
         at += ref.length
@@ -88,12 +87,11 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
 def part_ranges(body: Assembled, start: int, stop: int) -> list[PartRange]:
     """The ranges of parts that make the bytes [start, stop) of a body, in order. Empty parts are left out."""
     found: list[PartRange] = []
-    at = 0
-    for number, size in body.parts:
+    for place in body.places(start, stop):
+        (number, size), at = body.parts[place], body.starts[place]
         first, last = max(start, at), min(stop, at + size)
         if first < last:
             found.append(PartRange(number, size, first - at, last - at))
-        at += size
     return found
 
 
@@ -104,12 +102,8 @@ def part_span(version: Version, number: int) -> Span | None:
     """
     if not isinstance(version.body, Assembled):
         return Span(0, version.size) if number == 1 else None
-    at = 0
-    for each, size in version.body.parts:
-        if each == number:
-            return Span(at, at + size)
-        at += size
-    return None
+    place = version.body.place_of(number)
+    return None if place is None else Span(*version.body.starts[place : place + 2])
 
 
 def parts_count(version: Version) -> int | None:

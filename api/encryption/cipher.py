@@ -16,7 +16,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from api.encryption.sealing import KEY_BYTES, bad_seal, derive, pairs, parse_pairs, seal, unseal
 from cluster import import_lazily
-from metaraft.protocol.model import Assembled, Body, Checksum, ChecksumAlgorithm, ChunkRef, Inline, Parts, Version
+from metaraft.protocol.model import (
+    Assembled,
+    Body,
+    Checksum,
+    ChecksumAlgorithm,
+    ChunkRef,
+    Inline,
+    Parts,
+    Version,
+    pack_parts,
+)
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives import ciphers, hashes
@@ -125,9 +135,9 @@ class ObjectKey:
     def check_list(self, version: Version) -> None:
         """Raises Corrupt (BadSeal) unless an encrypted version has the parts that it was written with."""
         assert version.encryption is not None
-        parts = parts_of(version.body)
-        is_tagged = hmac.compare_digest(list_tag(self.list_key, parts), version.encryption.list_tag)
-        if not is_tagged or sum(size for _, size in parts) != version.size:
+        parts, size = _packed_list(version.body)
+        is_tagged = hmac.compare_digest(mac(self.list_key, parts), version.encryption.list_tag)
+        if not is_tagged or size != version.size:
             raise bad_seal("its list of parts does not match")
 
     # ---- digests
@@ -150,14 +160,14 @@ class ObjectKey:
         """The seal with the values that `shown_checksums` leaves out of an object's row; empty if there are none."""
         if not (self.hides_digests and checksums):
             return b""
-        return seal(self.secret, "checksums", pairs(values_of(checksums)), _encode_list(parts))
+        return seal(self.secret, "checksums", pairs(values_of(checksums)), pack_parts(parts))
 
     def open_checksums(self, version: Version) -> Checksums:
         """The checksums of an encrypted version, with their values."""
         assert version.encryption is not None
         if not has_sealed(version.checksums):
             return version.checksums
-        parts = _encode_list(parts_of(version.body))
+        parts, _ = _packed_list(version.body)
         values = parse_pairs(self._unseal("checksums", version.encryption.checksums, parts))
         return with_values(version.checksums, values)
 
@@ -179,7 +189,7 @@ class PartAttempt:
 
 def list_tag(list_key: bytes, parts: PartList) -> bytes:
     """The tag that shows that an object has these parts and no others."""
-    return mac(list_key, _encode_list(parts))
+    return mac(list_key, pack_parts(parts))
 
 
 def parts_of(body: Body) -> PartList:
@@ -232,5 +242,9 @@ def _encode_frames(ref: ChunkRef) -> bytes:
     return _FRAMES.pack(ref.content_bytes, len(ends)) + ends
 
 
-def _encode_list(parts: PartList) -> bytes:
-    return _NUMBER.pack(len(parts)) + b"".join([_PART.pack(number, size) for number, size in parts])
+def _packed_list(body: Body) -> tuple[bytes, int]:
+    """The packed list of a body's parts, and the sum of their sizes."""
+    if isinstance(body, Assembled):
+        return body.packed_parts, body.starts[-1]
+    parts = parts_of(body)
+    return pack_parts(parts), sum([size for _, size in parts])

@@ -40,10 +40,14 @@ def parse_range(header: str | None, size: int) -> Span | None:
     return Span(first, min(last + 1, size))
 
 
-def begins_at(header: str | None) -> int:
-    """The start of the requested span without knowing the size: from the end if negative, 0 without a range."""
-    first, last = _one_range(header) or (0, 0)
-    return -min(last, _OFFSET_MAX) if first is None else min(first, _OFFSET_MAX)
+def range_hint(header: str | None) -> tuple[int, int | None]:
+    """Start and greatest length of the requested span without knowing the size. A negative start is from the end."""
+    if (requested := _one_range(header)) is None:
+        return 0, None
+    first, last = requested
+    if first is None:
+        return -min(last, _OFFSET_MAX), None
+    return min(first, _OFFSET_MAX), min(last + 1 - first, _OFFSET_MAX)
 
 
 def content_range(span: Span, size: int) -> str:

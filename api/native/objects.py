@@ -17,7 +17,7 @@ from api.http.conditions import (
 )
 from api.http.content_check import CHECK_CONTENT, checks_content
 from api.http.messages import Response
-from api.http.ranges import Span, begins_at, content_range, parse_range
+from api.http.ranges import Span, content_range, parse_range, range_hint
 from api.http.storage_classes import class_headers, requested_class
 from api.native import descriptions, schema
 from api.native.bodies import json_response, refuse_body, version_headers, written_response
@@ -118,13 +118,15 @@ class ObjectHandlers:
         headers, key = request.headers, request.key
         head = request.http.method == "HEAD"
         as_json = "metadata" in request.query
+        offset, length = range_hint(headers.get("range"))
         found = await self._objects.find(
             request.bucket,
             key,
             request.call,
             with_holders=not (head or as_json),
             version=named_version(request.query),
-            offset=begins_at(headers.get("range")),
+            offset=offset,
+            length=length,
         )
         unlocked = await self._unlock(request, found)
         found, version = unlocked.found, unlocked.found.version

@@ -72,16 +72,17 @@ class Reads:
         with_holders: bool = False,
         version: Which | None = None,
         offset: int = 0,
+        length: int | None = None,
         part: int | None = None,
     ) -> ObjectFound:
         """The current version, or the one named.
 
-        `offset` (from the end if negative) or `part` is where the read will begin, if known. For an object with many
-        parts, the response includes the first parts to read. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion;
+        `offset` (from the end if negative) and `length`, or `part`, say what will be read, if that is known. The
+        response has the first parts and holders for it. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion;
         MethodNotAllowed for a delete marker that was named); `detail` then describes the delete marker, if there is
         one.
         """
-        query = GetObject(bucket=bucket, key=key, with_holders=with_holders, which=version, offset=offset, part=part)
+        query = GetObject(bucket, key, with_holders, version, offset, part, length)
         found = await read(self._meta, query, call)
         if isinstance(found.version.body, DeleteMarker):
             raise _is_deleted(key, found, named=version is not None)

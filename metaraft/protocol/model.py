@@ -5,6 +5,12 @@ default, and is named in the struct's `added` (`metaraft.protocol.levels`). Time
 the epoch (UTC).
 """
 
+import struct
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from functools import cached_property
+from itertools import accumulate, starmap
+from operator import itemgetter
 from typing import ClassVar, Literal, Self
 
 import msgspec
@@ -230,7 +236,12 @@ class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_mar
     """A version that marks its key as deleted."""
 
 
-class Assembled(msgspec.Struct, frozen=True, array_like=True, tag="assembled"):
+def pack_parts(parts: Sequence[tuple[int, int]]) -> bytes:
+    """The numbers and sizes of parts in the form that the key of an encrypted object authenticates."""
+    return len(parts).to_bytes(4) + b"".join(starmap(struct.Struct(">IQ").pack, parts))
+
+
+class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="assembled"):
     """An object that was completed from an upload. Its parts stay in rows of their own, under the upload's id. `parts`
     has the number and size of each part in order, which is enough to find the part for an offset. It is `compressed`
     if all its parts are, and `saved_bytes` is the sum over them."""
@@ -247,6 +258,27 @@ class Assembled(msgspec.Struct, frozen=True, array_like=True, tag="assembled"):
         """The body that has these parts."""
         parts = tuple((head.number, head.size) for head in heads)
         return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))
+
+    @cached_property
+    def starts(self) -> list[int]:
+        """The offset of each part in the object, and then the size of the object."""
+        return [*accumulate(map(itemgetter(1), self.parts), initial=0)]
+
+    @cached_property
+    def packed_parts(self) -> bytes:
+        """`pack_parts` of its parts."""
+        return pack_parts(self.parts)
+
+    def places(self, start: int, stop: int) -> range:
+        """The positions in `parts` from the first to the last part that has one of the bytes [start, stop)."""
+        starts = self.starts
+        stop = min(stop, starts[-1])
+        return range(bisect_right(starts, start) - 1, bisect_left(starts, stop)) if start < stop else range(0)
+
+    def place_of(self, number: int) -> int | None:
+        """The position in `parts` of the part with this number."""
+        place = bisect_left(self.parts, (number,))
+        return place if place < len(self.parts) and self.parts[place][0] == number else None
 
 
 type Body = Inline | Parts | DeleteMarker | Assembled

@@ -56,7 +56,6 @@ from metaraft.query.bucket_snapshots import (
 from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
-from metaraft.query.objects import StoredObjectFound
 from metaraft.query.present_time import RowsAtPresent
 from metaraft.query.search import find_objects, find_view_objects
 from metaraft.query.slices import list_shares
@@ -107,8 +106,6 @@ _decode_query = msgspec.msgpack.Decoder(queries.AnyQuery).decode
 _decode_command = msgspec.msgpack.Decoder(AnyCommand).decode
 _decode_repair = msgspec.msgpack.Decoder(RepairProgress).decode
 _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
-
-type _Found = QueryResult | StoredObjectFound
 
 
 class Answer(NamedTuple):
@@ -336,7 +333,7 @@ _AT_PRESENT = frozenset(
 )
 """The queries that report ages, or what is due."""
 
-_FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
+_FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], QueryResult]] = {
     queries.buckets.GetBucket: _get_bucket,
     queries.buckets.GetBucketSetting: _or_alias(_get_bucket_setting),
     queries.buckets.GetUsage: _get_usage,

@@ -1,23 +1,22 @@
 """Reads of one object: its version, its parts, and the holders of its chunks. Pure reads.
 
-The response for an object contains the stored bytes of its bucket and version. Only fields that are needed here are
-decoded.
+The row of a version lists all its parts or chunks. Clients read a large object in many ranges, so the last long rows
+stay decoded.
 """
 
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from metaraft.protocol.model import Assembled, Body, Bucket, Chunk, Parts, UploadedPart, Which, is_storable
+from metaraft.protocol.model import Assembled, Bucket, Chunk, Inline, Parts, UploadedPart, Version, Which, is_storable
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
-from metaraft.protocol.queries.objects import GetObject, GetParts, PartsFound
+from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.list_objects import decode_head
-from metaraft.query.stripes import first_stripes
+from metaraft.query.stripes import PartChunks, first_stripes
 from metaraft.rows.bucket_snapshots.view import view_of_alias
-from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import (
     RegisteredDisks,
     bucket_row,
@@ -29,6 +28,7 @@ from metaraft.rows.lookups import (
     decode_version,
     no_upload,
     note_holders,
+    passed_ms,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -54,37 +54,20 @@ FIRST_REFERENCES_MAX = 32
 """Chunk references in the response to `GetObject`: only the first 200 MB or so, to keep short ranges cheap."""
 
 _PART_NUMBERS = range(1, 10_001)
-_PARTS_HEAD, _ASSEMBLED_HEAD = (msgspec.msgpack.encode(kind.__struct_config__.tag) for kind in (Parts, Assembled))
-"""The tags of bodies, which follow the byte with the number of their fields."""
-_NO_HOLDERS: dict[bytes, tuple[bytes, ...]] = {}
+_LONG_ROW_BYTES = 1024
+_DECODED_BYTES_MAX = 256 * 1024
+"""Long rows that stay decoded: about 30,000 parts, in 5 MiB of memory (chosen)."""
 
-_decode_body = msgspec.msgpack.Decoder(Body).decode
+_decoded: dict[tuple[int, bytes], tuple[bytes, Version]] = {}
 _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
-class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_defaults=True):
-    """`ObjectFound` with bucket and version as stored."""
-
-    bucket: msgspec.Raw
-    version: msgspec.Raw
-    holders: dict[bytes, tuple[bytes, ...]] = {}
-    parts: tuple[UploadedPart, ...] = ()
-    current: bool = True
-    stripes: tuple[ListedStripe, ...] = ()
-    key: str = ""
-    restored_until_ms: int = 0
-    alias: str = ""
-    last_tags: dict[str, str] | None = None
-
-
-def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
+def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> ObjectFound | Failed:
     """The current version of a key, or the one that `which` names."""
     return get_in_bucket(rows, space, query, bucket_row(rows, query.bucket))
 
 
-def get_in_bucket(
-    rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None
-) -> StoredObjectFound | Failed:
+def get_in_bucket(rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None) -> ObjectFound | Failed:
     """As `get_object`, with the `bucket_row` of the query."""
     if stored_bucket is None:
         return _get_in_alias(rows, space, query)
@@ -97,10 +80,10 @@ def get_in_bucket(
             found = named_version(rows, bucket, key, query.which, newest)
     if found is None:
         return _missing(query)
-    return _answer(rows, query, bucket, stored_bucket, found[1], found is newest, "")
+    return _answer(rows, query, bucket, _decode(found[1]), found is newest, "")
 
 
-def _get_in_alias(rows: Reader, space: int, query: GetObject) -> StoredObjectFound | Failed:
+def _get_in_alias(rows: Reader, space: int, query: GetObject) -> ObjectFound | Failed:
     view = view_of_alias(rows, space, query.bucket)
     if isinstance(view, Failed):
         return view
@@ -109,8 +92,8 @@ def _get_in_alias(rows: Reader, space: int, query: GetObject) -> StoredObjectFou
     found = newest if query.which is None or newest is None else view.named(key, query.which)
     if found is None:
         return _missing(query)
-    value = encode_row(view.version(found)) if view.has_former else found[1]
-    answer = _answer(rows, query, view.bucket, encode_row(view.bucket), value, found == newest, query.bucket)
+    version = view.version(found) if view.has_former else _decode(found[1])
+    answer = _answer(rows, query, view.bucket, version, found == newest, query.bucket)
     return msgspec.structs.replace(answer, last_tags=decode_version(found[1]).tags) if view.has_former else answer
 
 
@@ -120,32 +103,61 @@ def _missing(query: GetObject) -> Failed:
     return refused("NoSuchKey", f"there is no {query.key!r} in the bucket {query.bucket!r}")
 
 
-def _answer(
-    rows: Reader, query: GetObject, bucket: Bucket, stored_bucket: bytes, value: bytes, current: bool, alias: str
-) -> StoredObjectFound:
-    """The response with the stored version `value`."""
-    holders = _NO_HOLDERS
+def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, current: bool, alias: str) -> ObjectFound:
+    body, space, restored_until_ms = version.body, bucket.space, version.restored_until_ms
+    if restored_until_ms and restored_until_ms <= passed_ms(rows):
+        restored_until_ms = 0
+    if not isinstance(body, (Parts, Assembled)):
+        return ObjectFound(bucket, version, {}, (), current, (), "", restored_until_ms, alias)
+    start = query.offset if query.offset >= 0 else max(0, version.size + query.offset)
+    length = version.size if query.length is None else query.length
     parts: tuple[UploadedPart, ...] = ()
-    stripes: tuple[ListedStripe, ...] = ()
-    head = decode_head(value)
-    body = bytes(head.body)
-    offset = query.offset if query.offset >= 0 else max(0, head.size + query.offset)
-    if body.startswith(_ASSEMBLED_HEAD, 1):
+    if isinstance(body, Parts):
+        chunks = [(part.scheme, part.chunks) for part in body.parts]
+    else:
         if query.with_holders or query.part is not None:
-            parts, offset = _assembled_parts(rows, bucket.space, _decode_body(body), offset, query.part)
-        if query.with_holders:
-            holders = _holders_of(rows, bucket.space, parts)
-            stripes = first_stripes(rows, bucket.space, parts, offset)
-    elif query.with_holders and body.startswith(_PARTS_HEAD, 1):
-        decoded = _decode_body(body)
-        assert isinstance(decoded, Parts), "the first bytes are those of Parts"
-        holders = {}
-        for part in decoded.parts:
-            note_holders(rows, bucket.space, part.scheme, part.chunks, holders)
-        stripes = first_stripes(rows, bucket.space, decoded.parts, offset)
-    name = query.key if body.startswith((_ASSEMBLED_HEAD, _PARTS_HEAD), 1) else ""
-    stored = msgspec.Raw(stored_bucket), msgspec.Raw(value)
-    return StoredObjectFound(*stored, holders, parts, current, stripes, name, head.restore_end(rows), alias)
+            numbers, start = _needed(body, start, length, query.part)
+            parts = _parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
+            assert parts or not numbers, "a version's parts have rows"
+        chunks = [(part.head.scheme, part.chunks) for part in parts]
+    holders: dict[bytes, tuple[bytes, ...]] = {}
+    stripes: tuple[ListedStripe, ...] = ()
+    if query.with_holders:
+        if start or length < version.size:
+            chunks = _in_range(chunks, start, start + length)
+        for scheme, refs in chunks:
+            note_holders(rows, space, scheme, refs, holders)
+        stripes = first_stripes(rows, space, chunks)
+    return ObjectFound(bucket, version, holders, parts, current, stripes, query.key, restored_until_ms, alias)
+
+
+def _decode(row: bytes) -> Version:
+    """As `decode_version`. Any thread may call it."""
+    if len(row) < _LONG_ROW_BYTES:
+        return decode_version(row)
+    name = len(row), row[:32]  # the revision and the time; comparing a whole row is far quicker than hashing it
+    if (known := _decoded.get(name)) is not None and known[0] == row:
+        return known[1]
+    version = decode_version(row)
+    if not isinstance(version.body, Inline):
+        if sum([length for length, _ in _decoded.copy()]) + len(row) > _DECODED_BYTES_MAX:
+            _decoded.clear()
+        _decoded[name] = row, version
+    return version
+
+
+def _in_range(parts: PartChunks, start: int, stop: int) -> PartChunks:
+    """The parts with only the chunks that have one of their bytes [start, stop)."""
+    found, at = [], 0
+    for scheme, refs in parts:
+        needed = []
+        for ref in refs:
+            if at >= stop:
+                break
+            if (at := at + ref.length) > start:
+                needed.append(ref)
+        found.append((scheme, tuple(needed)))
+    return found
 
 
 type _Row = tuple[bytes, bytes]
@@ -186,26 +198,12 @@ def _at(rows: Reader, bucket: Bucket, key: bytes, revision: int, newest: _Row) -
     return None if value is None else (row_key, value)
 
 
-def _assembled_parts(
-    rows: Reader, space: int, body: Body, offset: int, part: int | None
-) -> tuple[tuple[UploadedPart, ...], int]:
-    """The requested parts, from their rows, and the offset at which a read begins in the first."""
-    assert isinstance(body, Assembled), "the first bytes are those of Assembled"
-    numbers, offset = _needed(body, offset, part)
-    parts = _parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
-    assert parts or not numbers, "a version's parts have rows"
-    return parts, offset
-
-
-def _needed(body: Assembled, offset: int, part: int | None) -> tuple[Sequence[int], int]:
+def _needed(body: Assembled, offset: int, length: int, part: int | None) -> tuple[Sequence[int], int]:
     """The numbers of the requested parts in order, and the offset in the first."""
     if part is not None:
-        return [number for number, _ in body.parts if number == part], 0
-    for place, (_, length) in enumerate(body.parts):
-        if offset < length:
-            return [number for number, _ in body.parts[place : place + FIRST_REFERENCES_MAX]], offset
-        offset -= length
-    return [], 0
+        return [] if body.place_of(part) is None else [part], 0
+    places = body.places(offset, offset + length)[:FIRST_REFERENCES_MAX]
+    return [body.parts[place][0] for place in places], offset - body.starts[places.start]
 
 
 def _parts(

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from metaraft.protocol.model import Coded, Part, UploadedPart, invalid_coding
+from metaraft.protocol.model import ChunkRef, Coded, Scheme, invalid_coding
 from metaraft.protocol.queries.stripes import CodingsFound, GetStripes, ListCodings, ListedStripe, StripesFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import (
@@ -19,6 +19,8 @@ STRIPES_MAX = 200
 
 FIRST_STRIPES_MAX = 8
 """Stripes in the response to `GetObject`: 64 MiB, to keep short ranges cheap."""
+
+type PartChunks = list[tuple[Scheme, tuple[ChunkRef, ...]]]
 
 
 def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> StripesFound | Failed:
@@ -40,21 +42,14 @@ def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -
     return CodingsFound(stored_codings(rows, space, rows_max))
 
 
-def first_stripes(
-    rows: Reader, space: int, parts: Iterable[Part | UploadedPart], offset: int
-) -> tuple[ListedStripe, ...]:
-    """The first stripes that a read of these parts needs, if it begins at their byte `offset`."""
+def first_stripes(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedStripe, ...]:
+    """The first stripes of these parts."""
     places: dict[bytes, None] = {}
-    for part in parts:
-        head = part if isinstance(part, Part) else part.head
-        if not isinstance(head.scheme, Coded):
-            offset -= head.size
-            continue
-        scheme = scheme_bytes(head.scheme)
-        for ref in part.chunks:
-            offset -= ref.length
-            if offset < 0 and len(places) < FIRST_STRIPES_MAX:
-                places[scheme + ref.chunk_id] = None
+    for scheme, refs in parts:
+        for ref in refs if isinstance(scheme, Coded) else ():
+            if len(places) == FIRST_STRIPES_MAX:
+                break
+            places[scheme_bytes(scheme) + ref.chunk_id] = None
     return _found(rows, space, places, RegisteredDisks(rows)) if places else ()
 
 

@@ -22,7 +22,7 @@ from api.http.conditions import (
 )
 from api.http.content_check import UNREADABLE, checks_content
 from api.http.messages import Response
-from api.http.ranges import Span, begins_at, content_range, parse_range
+from api.http.ranges import Span, content_range, parse_range, range_hint
 from api.http.storage_classes import class_headers
 from api.operations.lifecycles import Lifecycles
 from api.operations.object_reads import Need, refuse_archived
@@ -57,8 +57,10 @@ class DownloadHandlers:
         """GetObject, and HeadObject without a body."""
         given, head = request.request.headers, request.request.method == "HEAD"
         range_header, part = given.get("range"), _part_of(request) if request.query else None
-        offset = 0 if range_header is None else begins_at(range_header)
-        found = await find_version(self.objects, request, with_holders=not head, offset=offset, part=part)
+        offset, length = (0, None) if range_header is None else range_hint(range_header)
+        found = await find_version(
+            self.objects, request, with_holders=not head, offset=offset, length=length, part=part
+        )
         checksums = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
         version = found.version
         if not head and version.storage_class is not None:

@@ -27,7 +27,13 @@ def requested_version(query: Mapping[str, str]) -> Which | None:
 
 
 async def find_version(
-    objects: Reads, request: S3Request, *, with_holders: bool = False, offset: int = 0, part: int | None = None
+    objects: Reads,
+    request: S3Request,
+    *,
+    with_holders: bool = False,
+    offset: int = 0,
+    length: int | None = None,
+    part: int | None = None,
 ) -> ObjectFound:
     """The version that a request names, or the current one.
 
@@ -42,6 +48,7 @@ async def find_version(
             with_holders=with_holders,
             version=version,
             offset=offset,
+            length=length,
             part=part,
         )
     except Refused as error:

@@ -67,6 +67,7 @@ class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
+    changed_keys = ()  # a read looks the holders up again if a replica is missing
 
 
 class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
@@ -108,6 +109,7 @@ class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
     epoch: int = 0
 
     level_min, heavy, grows = 1, True, False
+    changed_keys = ()
 
 
 class Convert(Command[Converted], frozen=True, tag="convert"):
@@ -135,6 +137,7 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     epoch: int = 0
 
     level_min, heavy, grows = 1, True, False
+    changed_keys = ()
 
 
 def garbage_cursor(revision: int) -> bytes:

@@ -116,6 +116,10 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "storage_class": 3}
     level_min, heavy, grows = 1, True, True
 
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
 
 class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     """Delete a key's current version, or permanently delete the version `which`. A missing version is not an error.
@@ -192,6 +196,10 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     added: ClassVar = {"condition": 3, "sender_version": 4}
     level_min, heavy, grows = 1, False, True
 
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
 
 class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
     """Replace the ACL of the current version, or of the version `which`. With `acl` None only the owner has access. The
@@ -207,6 +215,10 @@ class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
     @property
     def grows(self) -> bool:
         return bool(self.acl)
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
 
 
 type ObjectCommand = PutObject | CopyObject | DeleteObject | DeleteObjects | SetTags | SetAcl

@@ -91,8 +91,7 @@ class Transact(Command[Transacted], frozen=True, tag="transact"):
 
     @property
     def changed_keys(self) -> tuple[str, ...]:
-        changed = ((one.key,) if one.changed_keys is None else one.changed_keys for one in self.operations)
-        return tuple(key for keys in changed for key in keys)
+        return tuple(key for operation in self.operations for key in operation.changed_keys)
 
 
 type TransactionCommand = Transact | CheckObject | RenameObject

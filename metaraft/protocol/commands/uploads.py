@@ -82,6 +82,7 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
     source_which: Which | None = None
 
     level_min, heavy, grows = 1, True, True
+    changed_keys = ()
 
 
 class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
@@ -129,6 +130,7 @@ class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
 
     added: ClassVar = {"lifecycle": 3}
     level_min, heavy, grows = 1, False, False
+    changed_keys = ()
 
 
 type UploadCommand = CreateUpload | PutPart | CopyPart | CompleteUpload | AbortUpload

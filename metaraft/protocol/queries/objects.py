@@ -108,7 +108,8 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     For an `Assembled` version the result also has parts. If `part` is set, it has the part with that number, if that
     part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
     offset counts from the end. These parts have up to 32 chunks together, but there is at least one part if `offset` is
-    below the version's size. `GetParts` returns further parts.
+    below the version's size. `GetParts` returns further parts. With a `length`, parts, holders and stripes cover only
+    so many bytes from `offset` on.
 
     A delete marker is returned as a version with the body `DeleteMarker`, even if it is the current version. Refused:
     NoSuchBucket; NoSuchKey, or NoSuchVersion for `which`. A null version cannot be named by its revision.
@@ -120,6 +121,7 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     which: Which | None = None
     offset: int = 0
     part: int | None = None
+    length: int | None = None
 
 
 class GetParts(Query[PartsFound], frozen=True, tag="get_parts"):

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from metaraft.protocol.commands.buckets import SetVersioning
-from metaraft.protocol.model import Assembled, Chunk, ChunkRef, DeleteMarker, PartHead, UploadedPart, Which
+from metaraft.protocol.model import Assembled, Chunk, ChunkRef, DeleteMarker, PartHead, UploadedPart, Version, Which
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
 from metaraft.protocol.results import Failed
-from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX
+from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX, _decode
 from metaraft.rows.schema import (
     Kind,
     assembly_key,
@@ -192,7 +192,26 @@ def test_a_completed_object_is_returned_with_the_parts_from_an_offset(offset: in
     answer = found(metadata, GetObject("b", "k", offset=offset))
     assert numbers(answer.parts) == expected
     wanted = {ref.chunk_id for part in answer.parts for ref in part.chunks}
+    wanted -= {chunk_id((3, 0))} if offset in (29, -6) else set()
     assert answer.holders == dict.fromkeys(wanted, (disk_id(1), disk_id(2)))
+
+
+@pytest.mark.parametrize(
+    ("offset", "length", "chunks"),
+    [(0, 10, [(1, 0)]), (19, 2, [(1, 1), (2, 0)]), (3000, 11, [(151, 0), (151, 1)]), (-1, 99, [(400, 1)])],
+)
+def test_a_range_looks_up_only_its_own_parts_and_chunks(offset, length, chunks):
+    metadata = assembled(dict.fromkeys(range(1, 401), (2, 20)))
+    answer = found(metadata, GetObject("b", "k", offset=offset, length=length))
+    assert numbers(answer.parts) == sorted({number for number, _ in chunks})
+    assert list(answer.holders) == [*map(chunk_id, chunks)]
+
+
+def test_a_long_row_is_decoded_once_and_again_after_any_change():
+    body = Assembled(UPLOAD, tuple((number, 1) for number in range(1, 401)))
+    first, second = (encode(Version(1, 1, 400, "e" * 32, "", body, tags={"a": value})) for value in "12")
+    assert _decode(first) is _decode(bytes(bytearray(first)))
+    assert _decode(second).tags == {"a": "2"}
 
 
 def test_an_empty_part_is_skipped() -> None:
