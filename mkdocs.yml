@@ -26,23 +26,26 @@ markdown_extensions:
 
 nav:
   - README.md
-  - Start here:
+  - Tests:
+      - python.md
+  - One server:
+      - server.md
+      - drives.md
+      - migration.md
+  - Three hosts:
       - install.md
       - concepts.md
-      - users.md
       - hosts.md
-      - backup.md
+      - failover.md
   - Tasks:
       - Connect applications:
           - clients.md
           - tls.md
-          - failover.md
           - console.md
-          - python.md
-          - migration.md
           - import.md
           - import-minio.md
       - Control access:
+          - users.md
           - policies.md
           - sharing.md
           - administrators.md
@@ -51,12 +54,11 @@ nav:
           - quotas.md
           - load.md
       - Protect data:
-          - undo.md
+          - backup.md
           - snapshots.md
           - lock.md
           - encryption.md
           - replication.md
-          - backup-schedules.md
       - Work with objects:
           - search.md
           - inventory.md
@@ -71,31 +73,30 @@ nav:
           - cdn.md
       - Operate:
           - operating.md
-          - laptop.md
-          - apply.md
-          - containers.md
-          - minio-server.md
-          - drives.md
           - monitoring.md
           - upgrade.md
           - disks.md
           - changing-hosts.md
+          - containers.md
+          - laptop.md
+          - apply.md
+          - members.md
+          - manual-setup.md
       - Plan space:
           - capacity.md
           - coding.md
           - compression.md
           - classes.md
-  - Failures and rare cases:
+  - When something is lost or broken:
+      - restore.md
+      - undo.md
+      - recovery.md
       - runbook.md
       - troubleshooting.md
-      - recovery.md
-      - restore.md
-      - resume.md
-      - members.md
-      - manual-setup.md
   - Reference:
       - commands.md
       - configuration.md
+      - minio-server.md
       - status.md
       - network.md
       - security.md

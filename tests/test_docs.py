@@ -3,22 +3,14 @@
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import get_args
 
+import msgspec
 import pytest
 
 from api.cli.monitoring.commands import ALERTS
-from cluster.config import (
-    ApiConfig,
-    ChunkdConfig,
-    Config,
-    Identity,
-    MemberConfig,
-    MetricsConfig,
-    S3Config,
-    StewardConfig,
-)
+from cluster.config import Config
 from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
-from cluster.oidc import OidcConfig
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
@@ -52,10 +44,11 @@ def test_links_and_named_files_exist(page: Path) -> None:
     assert [*broken_links(page), *(file for file in named if not (ROOT / file).exists())] == []
 
 
-def test_the_index_and_the_navigation_name_every_page_once_in_the_same_order() -> None:
-    index = ["README.md", *_LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8"))]
-    assert sorted(ROOT / "docs" / link for link in index) == MANUAL
-    assert re.findall(r"- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.MULTILINE) == index
+def test_the_front_page_links_every_page_and_the_navigation_has_each_once() -> None:
+    links = ["README.md", *_LINK.findall((ROOT / "docs" / "README.md").read_text(encoding="utf-8"))]
+    assert sorted({ROOT / "docs" / link.partition("#")[0] for link in links}) == MANUAL
+    navigation = re.findall(r"- (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.MULTILINE)
+    assert sorted(ROOT / "docs" / page for page in navigation) == MANUAL
 
 
 def test_pages_that_the_source_names_exist() -> None:
@@ -90,11 +83,20 @@ def test_configuration_page_has_every_limit_and_timing_with_its_default(section:
     assert [row for row in rows if row not in CONFIGURATION] == []
 
 
-def test_configuration_page_has_every_other_key() -> None:
-    nodes = (MemberConfig, ChunkdConfig, ApiConfig, StewardConfig)
-    sections = (Config, *nodes, Identity, S3Config, OidcConfig, MetricsConfig)
-    keys = {name for section in sections for name in section.__struct_fields__} - {"base"}
-    assert [key for key in sorted(keys) if not re.search(rf"(`|\[){key}(`|\])", CONFIGURATION)] == []
+@pytest.mark.parametrize("field", msgspec.structs.fields(Config), ids=lambda field: field.name)
+def test_each_section_of_the_configuration_is_described_with_all_its_keys(field: msgspec.structs.FieldInfo) -> None:
+    kind = next(iter(get_args(field.type)), field.type)
+    if not issubclass(kind, msgspec.Struct):
+        assert f"`{field.name}`" in CONFIGURATION or field.name == "base"  # `base` is never in the file
+        return
+    name = f"[{field.name}]"
+    assert name in CONFIGURATION
+    if field.name == "takeover":  # only Trilith writes its keys
+        return
+    page = (ROOT / "docs" / "ldap.md").read_text(encoding="utf-8") if field.name == "ldap" else CONFIGURATION
+    text = "".join(section for section in page.split("\n## ")[1:] if name in section)
+    first_cells = "".join(re.findall(r"^\| (.+?) \|", text, re.MULTILINE))
+    assert [key for key in kind.__struct_encode_fields__ if f"`{key}`" not in first_cells] == []
 
 
 def test_configuration_page_has_every_former_name() -> None:

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.probe
 
 ROOT = Path(__file__).parents[2]
 NAMES = ("api", "chaos", "chunkd", "cluster", "metaraft")
-PROGRAM, FIXTURE = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text("utf-8"), re.DOTALL)
+FIXTURE, PROGRAM = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text("utf-8"), re.DOTALL)
 FINDS = f"import importlib.util; print([name for name in {NAMES} if importlib.util.find_spec(name)])"
 
 

@@ -156,7 +156,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --full --every 1d`.
-          runbook_url: docs/backup-schedules.md#watch-backups
+          runbook_url: docs/backup.md#watch-backups
       - alert: TrilithBackupOld
         expr: >-
           (max without (instance) (trilith_backup_age_seconds > 2 * trilith_backup_interval_seconds)
@@ -167,14 +167,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last good backup is {{ $value | humanizeDuration }} old. `trilith status` shows its destination and the last error."
-          runbook_url: docs/backup-schedules.md#watch-backups
+          runbook_url: docs/backup.md#watch-backups
       - alert: TrilithPaused
         expr: max without (instance) (trilith_paused) == 1
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: This restored cluster replicates nothing, makes no backups and frees no space. Run `trilith resume`, unless it is a practice.
-          runbook_url: docs/resume.md#what-is-paused
+          runbook_url: docs/restore.md#resume
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m
