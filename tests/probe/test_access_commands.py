@@ -37,17 +37,11 @@ def blocks(language: str) -> list[str]:
 
 
 def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path: Path) -> None:
-    (tmp_path / "secret.txt").write_text("a-secret-of-the-app\n")
     (tmp_path / "cat.jpg").write_bytes(b"a cat")
     rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://a.example"]}
     (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
     policy = next(text for text in blocks("json") if '"Principal"' in text)
     (tmp_path / "policy.json").write_text(policy)
-    doubtful = [
-        {"Effect": "Allow", "Action": "s3:HeadBucket", "Resource": "*"},
-        {"Effect": "Deny", "Action": "s3:*", "Resource": "*", "Condition": {"StringEquals": {"aws:SourceVpc": "a"}}},
-    ]
-    (tmp_path / "user-policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": doubtful}))
     outputs = {}
     for number, transcript in enumerate(block for block in blocks("") if block.startswith("$ trilith")):
         script = "\n".join(re.findall(r"^\$ (.*)$", transcript, re.MULTILINE))
