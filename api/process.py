@@ -135,7 +135,7 @@ async def run_api(
 
     async def restart() -> None:
         nonlocal code
-        await wait_until_outdated(config)
+        await wait_until_outdated(config, workers)
         await wait_for_turn(config, apps.nodes)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN

@@ -7,13 +7,14 @@ import msgspec
 import trio
 
 from api.cli.output import say
+from api.cli.restarts import Restarts
 from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.items import read_item, write_items
 from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
 from api.host_sync.sharing import apply_shared, defer, late_hosts, opened, own_recipient, share
 from cluster.config import Config
-from cluster.errors import Unavailable
+from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.hosts import local_nodes_only
 from cluster.local.key_files import wait_until_loaded
@@ -43,6 +44,8 @@ class Sharing:
         self._defers = False
         self.is_shared = False
         self.late: list[str] = []
+        self._late_nodes = set[str]()
+        self._late_host_runs = False
         if speaks_tcp(config):
             try:
                 operate(msgspec.structs.replace(config, chunkd=()), partial(self._begin, needs_all=needs_all))
@@ -77,6 +80,17 @@ class Sharing:
             else:
                 say(f"only this host was changed, because {self._why_not}; make the same change on each host")
 
+    def finish(self, restarts: Restarts | None) -> None:
+        """Report, and wait for the `restarts`, if any. Raises OutcomeUnknown (NotApplied, RestartsStalled)."""
+        if self._late_host_runs:
+            message = f"the change is stored, but not applied on {', '.join(self.late)}; `trilith status` shows why"
+            raise OutcomeUnknown("NotApplied", message)
+        self.report()
+        if restarts is None or self._defers:  # without a leader, a restarted process does not serve
+            say("the change may not be in use yet; `trilith status` names the processes that wait for their restart")
+        else:
+            restarts.wait(without=self._late_nodes)
+
     async def _begin(self, meta: MetaClient, _nodes: Nodes, *, needs_all: bool) -> None:
         config, until = self._config, trio.current_time() + HOSTS_S
         self._why_not = "the cluster is below feature level 3"
@@ -100,6 +114,8 @@ class Sharing:
         until = trio.current_time() + HOSTS_S
         while (synced := await read_sync_state(config, meta)) is not None:
             self.late = late_hosts(synced, wanted)
+            self._late_nodes = {entry.key.name for entry in synced.registry.active if entry.host in self.late}
+            self._late_host_runs = any(node.name in self._late_nodes for node in nodes.up())
             if _are_down(synced, self.late, nodes) or trio.current_time() > until:
                 return
             await trio.sleep(_POLL_S)

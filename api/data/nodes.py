@@ -16,6 +16,7 @@ Rules:
 * Reads go to the least busy, fastest holder.
 """
 
+import math
 import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -132,7 +133,7 @@ class Nodes:
         self._timings = config.timings
         self.space = SpaceView(meta, config)
         self.freeing = Freeing()
-        self.workers = WorkerStates()  # of this process; each poll carries them
+        self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
         self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](

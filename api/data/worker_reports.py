@@ -46,11 +46,13 @@ class ClusterWorkers:
     alerts: dict[str, bytes] = field(default_factory=dict)
     former_alerts: tuple[bytes, ...] = ()  # of processes that have gone or fallen silent
     unknown_proxies: tuple[str, ...] = ()
+    settings_checked_at: dict[str, float] = field(default_factory=dict)
+    unsupervised: frozenset[str] = frozenset()
 
 
-async def read_workers(nodes: Nodes) -> ClusterWorkers:
-    """The newest report of each process. Raises nothing."""
-    reports = [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
+async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkers:
+    """The newest report of each process. A command has no report, and may use the name of a process. Raises nothing."""
+    reports = [] if is_command else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
     now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
 
     async def ask(node: ChunkClient) -> None:
@@ -68,7 +70,7 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
                 former.append(_decode(report.workers, now).alerts)
             elif report.process not in found:
                 found[report.process] = _decode(report.workers, now - report.age_s)
-    epoch, steward = max((one.epoch, name) for name, one in found.items())
+    epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
     # A steward with an older epoch has been replaced, and has not noticed that yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
@@ -94,6 +96,8 @@ async def read_workers(nodes: Nodes) -> ClusterWorkers:
         joining=frozenset(one.joining for one in found.values() if one.joining),
         alerts={name: one.alerts for name, one in found.items() if one.alerts},
         former_alerts=tuple(filter(None, former)),
+        settings_checked_at={name: at for name, one in found.items() if (at := one.settings_checked_at) is not None},
+        unsupervised=frozenset(name for name, one in found.items() if one.is_unsupervised),
     )
 
 
@@ -118,4 +122,6 @@ def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
                 setattr(state, name, at - workers.encoded_at + sent_at)
     if workers.garbage is not None and workers.garbage.due_at is not None:
         workers.garbage.due_at += sent_at - workers.encoded_at
+    if workers.settings_checked_at is not None:
+        workers.settings_checked_at += sent_at - workers.encoded_at
     return workers

@@ -9,6 +9,9 @@ import os
 import time
 from pathlib import Path
 
+import trio
+
+from api.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.idle import tick
 from cluster.local.supervisor import PID_FILE, RUN_NAME
@@ -44,13 +47,21 @@ def is_outdated(config: Config) -> bool:
     return _STARTED < _written(Path(config.base, RUN_NAME, _SERVICES)) <= time.time()
 
 
-async def wait_until_outdated(config: Config) -> None:
-    """Return when this process should exit, to be started with new settings. Without a supervisor that is never."""
+async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
+    """Return when this process should exit, to be started with new settings. Without a supervisor that is never.
+
+    The result of each check goes into `report`, for the command that waits for the restarts.
+    """
     run = Path(config.base, RUN_NAME)
     while True:
         await tick(_CHECK_S)
-        if is_outdated(config) and read_pid(run / PID_FILE) == os.getppid():
+        now = trio.current_time()
+        if not is_outdated(config):
+            report.settings_checked_at = now
+        elif read_pid(run / PID_FILE) == os.getppid():
             return
+        else:
+            report.is_unsupervised = True
 
 
 def _written(file: Path) -> float:

@@ -43,6 +43,7 @@ from api.steward.rewrites.content import StoredContent
 from api.steward.rewrites.worker import rewriting_worker
 from api.steward.stale_mirrors import remove_stale_mirrors
 from api.steward.subscriptions import Subscriptions
+from api.workers.states import WorkerStates
 from api.workers.worker import Worker, note_paused, run_workers
 from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
@@ -67,9 +68,9 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
     harmless."""
     code = RoleExit.DONE
 
-    async def restart() -> None:
+    async def restart(report: WorkerStates) -> None:
         nonlocal code
-        await wait_until_outdated(config)
+        await wait_until_outdated(config, report)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN
         nursery.cancel_scope.cancel()
@@ -77,10 +78,9 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             await catch_up(config, me)
-            meta: MetaClient = await nursery.start(run_steward, config, node, me)
+            meta: MetaClient = await nursery.start(run_steward, config, node, me, restart)
             _log.info("ready", pid=os.getpid())
             notify_ready()
-            nursery.start_soon(restart)
             timings = config.timings  # short periods are for trying things out, and need a steward that is prompt
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
             if min(periods) > 10 * DOZE_S:
@@ -99,6 +99,7 @@ async def run_steward(
     config: Config,
     node: StewardConfig,
     me: NodeIdentity,
+    watch_settings: Callable[[WorkerStates], Awaitable[None]] | None = None,
     *,
     task_status: trio.TaskStatus[MetaClient] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -136,6 +137,8 @@ async def run_steward(
         backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started(meta)
+        if watch_settings is not None:
+            nursery.start_soon(watch_settings, nodes.workers)
         await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
 
 

@@ -98,6 +98,10 @@ class WorkerStates(msgspec.Struct, array_like=True):
     """An encoded `api.alerts.ledger.Published`, if this process sends alerts."""
     unknown_proxy: tuple[str, float] | None = None
     """The last private address that has forwarded a request without being a trusted proxy, and the time."""
+    settings_checked_at: float | None = None
+    """When the process last found that it uses its host's present settings. An earlier release reports None."""
+    is_unsupervised: bool = False
+    """Whether the process uses earlier settings, and has no supervisor that would start it again."""
 
     def add(self, name: str) -> WorkerState:
         self.states.append(WorkerState(name))

@@ -21,7 +21,6 @@ class Alerted(Site):
         self.messages = []
         self.hook = self.webhook(lambda posted: self.messages.append(posted.json) or 200)
         self.run("settings", "set", f"alerts.webhook={self.hook.url}")
-        wait(lambda: [one["name"] for one in self.status().get("workers", ())].count("alerts") == len(self.servers))
 
     def told(self, change, field="text"):
         return [one[field] for message in self.messages for one in message[change]]

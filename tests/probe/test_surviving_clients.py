@@ -170,7 +170,7 @@ def test_a_bad_setting_costs_one_api_process_and_its_correction_reaches_all(host
 
     files = [next((hosts.folders[host] / "run").glob("api-*.pid")) for host in SERVERS]
     before = pids()
-    hosts.run(2, "settings", "set", f"s3.public_listen={address_of(77)}")
+    hosts.run(2, "settings", "set", f"s3.public_listen={address_of(77)}", "--no-wait")
     wait_for("the restarts follow after a healthy start of api-1")
     block_until(lambda: hosts.status(3)["reasons"], lambda found: "cannot listen" in str(found), timeout_s=OK_S)
     assert [new == old for new, old in zip(pids(), before, strict=True)] == [False, True, True]

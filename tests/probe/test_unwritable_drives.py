@@ -256,7 +256,6 @@ async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery
         with server.running():
             server.populate()
             assert run("settings", "set", f"alerts.webhook={hook.url}").returncode == 0
-            block_until(lambda: "alerts" in str(server.status()["workers"]), retried=(OSError,))
             with suppress(subprocess.CalledProcessError):
                 drives.remount("abort", folders[-1])
             block_until(lambda: f"chunk-{count} is failed" in str(texts))

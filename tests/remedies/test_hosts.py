@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from api import process
+from api.cli import restarts
 from api.host_sync import turns
 from api.iam.ldap.directory import Directory
 from api.operator.status import edges, ldap
@@ -75,10 +76,10 @@ def test_a_steward_hangs(site):
 
 @mends("services", "a change of settings is stalled", "settings list")
 def test_a_setting_keeps_an_api_process_from_serving(site):
-    turns.STALLED_S, note_healthy = 10, process._note_healthy
+    turns.STALLED_S, restarts.STALLED_S, note_healthy = 10, 25, process._note_healthy
     site.start("--apis=2")
     process._note_healthy = hang
-    site.run("settings", "set", "s3.sigv2=false")
+    assert "not in use by api-1, api-2" in site.run("settings", "set", "s3.sigv2=false", code=6)
     assert "s3.sigv2" in site.follow()
     process._note_healthy = note_healthy
     site.run("settings", "remove", "s3.sigv2")
@@ -88,7 +89,7 @@ def test_a_setting_keeps_an_api_process_from_serving(site):
 def test_a_host_cannot_store_a_setting(site):
     site.start(hosts=3)
     (obstacle := site.servers[2].folder / "cluster.toml.new").mkdir()
-    site.servers[0].run("settings", "set", "s3.sigv2=false", "--dir", site.folder)
+    assert f"not applied on {site.servers[2].host.address}" in site.run("settings", "set", "s3.sigv2=false", code=6)
     assert "s3.sigv2" not in site.follow()
     obstacle.rmdir()
 

@@ -5,6 +5,7 @@ The number of folders has decided the copies of such a cluster. In any other clu
 
 from api.admin.action import Admin
 from api.cli.output import say
+from api.cli.restarts import Restarts
 from api.cli.session import administer
 from api.cli.sharing import Sharing
 from api.data.coding.bucket_schemes import buckets_by_scheme
@@ -32,10 +33,13 @@ def raise_copies(config: Config) -> None:
                 await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
 
     try:
-        (sharing := Sharing(config)).publish({f"{SETTING}copies": str(COPIES).encode()})
-        administer(config, change_buckets, quiet=True)
+        sharing, restarts = Sharing(config), Restarts(config)
+        sharing.publish({f"{SETTING}copies": str(COPIES).encode()})
+        try:
+            sharing.finish(restarts)  # until then, a new bucket may get the former default
+        finally:
+            administer(config, change_buckets, quiet=True)
     except TrilithError:
-        say(f"the hosts have joined, but not all buckets have three copies: {BY_HAND}")
+        say(f"the hosts have joined, but some buckets may lack three copies: {BY_HAND}")
         raise
     say("the buckets keep three copies from now on; their existing objects get them in the background")
-    sharing.report()

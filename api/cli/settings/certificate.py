@@ -10,6 +10,7 @@ from api.cli.grammar import Verbs
 from api.cli.local.first_start import advice_for_clients, https_settings, plain_port_warning
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
+from api.cli.restarts import Restarts
 from api.cli.sharing import Sharing
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
 from cluster.config import Config
@@ -87,6 +88,7 @@ def _present_file(config: Config) -> Path | None:
 
 
 def _spread(config: Config, sharing: Sharing) -> None:
+    restarts = Restarts(config)
     sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
     is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
     if not config.s3.public_listen and not is_open:
@@ -95,7 +97,7 @@ def _spread(config: Config, sharing: Sharing) -> None:
         sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
         say(warning or "the S3 port opens to other machines, with TLS")
     _show(config_of(config.base))
-    sharing.report()
+    sharing.finish(restarts)
 
 
 def _show(config: Config) -> None:

@@ -16,6 +16,7 @@ from api.cli.grammar import Verbs
 from api.cli.local.named_paths import prepare_folder
 from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
+from api.cli.restarts import Restarts
 from api.cli.sharing import Sharing
 from api.host_sync.items import SETTING
 from cluster.config import Config, toml_value
@@ -25,6 +26,8 @@ from cluster.local.settings import change_settings, read_sections, setting_keys,
 
 _NAMED_MAX = 3
 _PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
+
+_no_wait_option = click.option("--no-wait", is_flag=True, help="Do not wait until the processes use the change.")
 
 
 @click.group(cls=Verbs)
@@ -65,11 +68,12 @@ def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> 
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="File with sections of cluster.toml, such as [[oidc]]. Each replaces the whole section.",
 )
+@_no_wait_option
 @dir_option("the cluster")
-def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str | None) -> None:
+def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool, directory: str | None) -> None:
     """Change settings on all hosts, for example s3.region=eu-west-1 or s3.domains=a.example,b.example.
 
-    The API processes then restart one after another.
+    The API processes restart one after another. The command waits until they all serve with the new settings.
     """
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
@@ -89,16 +93,17 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, directory: str
         values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
     for key, value in values.items():
         warn(f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_doubt(str(value)))
-    _change(config, values)
+    _change(config, values, no_wait=no_wait)
 
 
 @settings.command("remove")
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
+@_no_wait_option
 @dir_option("the cluster")
-def remove_settings(keys: tuple[str, ...], directory: str | None) -> None:
+def remove_settings(keys: tuple[str, ...], no_wait: bool, directory: str | None) -> None:
     """Return settings to their defaults on all hosts."""
     config = config_of(directory)
-    _change(config, dict.fromkeys(_known(config, key) for key in keys))
+    _change(config, dict.fromkeys(_known(config, key) for key in keys), no_wait=no_wait)
 
 
 def parse_value(text: str, present: object) -> Any:
@@ -127,19 +132,20 @@ def _known(config: Config, key: str) -> str:
     return key
 
 
-def _change(config: Config, values: dict[str, Any]) -> None:
+def _change(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
     change_settings(config, values, write=False)  # refuse a bad value before anything is connected
     sharing = Sharing(config)
     wanted = change_settings(config, values, write=False)
     if values.get("audit.directory"):
         prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
+    restarts = None if no_wait else Restarts(config)
     sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
-    click.echo(f"changed {_names(values)}; the API processes restart one after another")
     if len(config.api) == 1 and not sharing.is_shared:
         say("this host has one API process, so it responds to no client for a few seconds")
     if (wanted.limits, wanted.timings) != (config.limits, config.timings):
         say("members and disks use limits and timings from their next start on: restart one host at a time")
-    sharing.report()
+    sharing.finish(restarts)
+    click.echo(f"changed {_names(values)}")
 
 
 def _names(keys: Iterable[str]) -> str:

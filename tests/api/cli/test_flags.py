@@ -54,7 +54,7 @@ MEANINGS = """
 --members             | the number of members                           | backup host init up
 --name                | the name of what the command is about           | backup disk login policy
 --no-encrypt          | ask for no encryption                           | bucket cp
---no-wait             | end without waiting                             | bucket kms mv watch
+--no-wait             | end without waiting                             | bucket kms mv settings watch
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | backup mv replication
 --password-file       | the secret for signing in at a target           | notification target
