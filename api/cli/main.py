@@ -12,7 +12,8 @@ from click.shell_completion import CompletionItem
 from api.cli.commands import INTERNAL, LISTED, PREDECESSORS, SECTIONS, Entry, Lazy
 from api.cli.grammar import load
 
-_EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`.
+_EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`. A command
+that reports takes --json, and a command that can preview its changes takes --plan.
 
 Exit codes: 0 done, 1 refused, 2 usage, 3 not found, 4 not authorised, 5 unavailable (did not happen), 6 outcome
 unknown, 7 corrupt, 8 incomplete."""

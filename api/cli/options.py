@@ -39,7 +39,9 @@ def _note_json(context: click.Context, _option: click.Parameter, as_json: bool) 
 
 
 json_option = click.option("--json", "as_json", is_flag=True, callback=_note_json, help="Print JSON.")
-plan_option = click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
+plan_option = click.option(
+    "--plan", "--dry-run", "-n", is_flag=True, help="Print what would happen, and change nothing."
+)
 bypass_option = click.option(
     "--bypass", is_flag=True, help="Override governance retention, if your key has that right."
 )

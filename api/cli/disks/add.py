@@ -22,7 +22,7 @@ from api.admin.disks.listing import listed
 from api.admin.disks.movement import rebalancing
 from api.cli.disks.change import WEIGHT
 from api.cli.disks.replace import pid_file, wait_started
-from api.cli.disks.requests import warn
+from api.cli.disks.requests import Printer, takes_printer
 from api.cli.grammar import Renamed, variant
 from api.cli.local.named_paths import prepare_folder
 from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
@@ -80,6 +80,7 @@ discard_option = click.option(
 @discard_option
 @plan_option
 @dir_option(name="directory_option")
+@takes_printer
 def add(
     name: str | None,
     directory: str | None,
@@ -90,6 +91,7 @@ def add(
     discard_newer: bool,
     plan: bool,
     directory_option: str | None,
+    printer: Printer,
 ) -> None:
     """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
 
@@ -102,12 +104,20 @@ def add(
         if name is None:
             raise click.UsageError("--remote needs the name of the disk")
         zone = zone or _zone_at(config, remote) or name
-        _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone), weight)
-    elif directory is None or _adopt_old(config, config.path(directory), plan=plan, discard_newer=discard_newer):
-        add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
+        _register(
+            config,
+            ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone),
+            weight,
+            printer,
+            plan=plan,
+        )
+    elif directory is None or _adopt_old(
+        config, config.path(directory), printer, plan=plan, discard_newer=discard_newer
+    ):
+        add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan, printer=printer)
 
 
-def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool) -> bool:
+def _adopt_old(config: Config, folder: Path, printer: Printer, *, plan: bool, discard_newer: bool) -> bool:
     """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if that was only
     planned. Raises Refused (NewerState, DiskInUse)."""
     restored = find_restored(Path(config.base))
@@ -115,7 +125,7 @@ def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool)
         return True
     if not has_format(folder):
         if old := old_settings(folder, restored.snapshot.cluster_id):
-            click.echo(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
+            printer.line(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
             if not plan:
                 move_aside(folder, free_aside(folder), old)
         return not (old and plan)
@@ -128,7 +138,7 @@ def _adopt_old(config: Config, folder: Path, *, plan: bool, discard_newer: bool)
         advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
         refuse_newer(found, config.cluster_id, restored.snapshot, advice)
     if plan:
-        click.echo(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
+        printer.line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
     else:
         adopt(folder, config.cluster_id)
     return not plan
@@ -173,9 +183,11 @@ def add_daemon(
     weight: int | None = None,
     plan: bool = False,
     is_admitted: bool = False,
+    printer: Printer | None = None,
 ) -> None:
     """Add a chunk daemon on this host, as `trilith disk add` does. A disk that `is_admitted` by an invitation may still
     be registered for a lost host."""
+    printer = printer or Printer()
     may_register = _may_register(config)
     info, scale = _read_space(config) if may_register else (None, [])
     if info and (
@@ -208,21 +220,21 @@ def add_daemon(
     if plan or info is None:  # otherwise the registration warns
         disks = map(_disk, config.chunkd) if info is None else info.disks
         # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
-        warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
+        printer.warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
     in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
     if plan:
         if not is_planned:
             claim_folder(config, node, in_use, only_check=True)
-        click.echo(_describe_plan(config, info, node))
+        printer.line(_describe_plan(config, info, node))
         return
     if not is_planned:
         config, node = add_node(config, node, in_use)
     if info is None:
         joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
-        click.echo(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
+        printer.line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
         if not may_register:
             ask_to_start(Path(config.base, RUN_NAME), node.name)
-            click.echo(
+            printer.line(
                 "then register it on a host with the keys of a member: "
                 f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
@@ -231,7 +243,7 @@ def add_daemon(
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
         program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
         say(f"no supervisor runs here; start {program}")
-    _register(config, node, node.weight)
+    _register(config, node, node.weight, printer)
 
 
 def _zone_at(config: Config, remote: str) -> str | None:
@@ -326,16 +338,17 @@ def _disk(node: ChunkdConfig) -> Disk:
     )
 
 
-def _register(config: Config, node: ChunkdConfig, weight: int | None) -> None:
+def _register(config: Config, node: ChunkdConfig, weight: int | None, printer: Printer, *, plan: bool = False) -> None:
     """Wait until the daemon responds, and register its disk. Without a `weight`, the disk gets one by its size."""
 
     async def act(admin: Admin) -> bytes:
         status, info = await _wait_for_disk(admin, node), await admin.space()
         chosen = weight_for(status.bytes_total, _scale(info, admin.nodes)) if weight is None else weight
         disk = msgspec.structs.replace(_disk(node), disk_id=status.disk_id, weight=chosen)
-        plan = plan_addition(config, info.disks, disk)
-        warn(plan)
-        await apply_addition(admin.meta, plan)
+        planned = plan_addition(config, info.disks, disk)
+        printer.warn(planned)
+        if not plan:
+            await apply_addition(admin.meta, planned)
         return disk.disk_id
 
     try:
@@ -345,7 +358,7 @@ def _register(config: Config, node: ChunkdConfig, weight: int | None) -> None:
             raise
         reason = last_reason(config.log_file(node.name))
         raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
-    click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
+    printer.line(f"{node.name} {'would be' if plan else 'is'} part of the cluster, with disk {disk_id.hex()}")
 
 
 async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:

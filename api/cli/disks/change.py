@@ -3,7 +3,7 @@
 import click
 
 from api.admin.schema import DiskDrain, DiskRequest, DiskSetting
-from api.cli.disks.requests import request_on_host, request_remotely
+from api.cli.disks.requests import Printer, request_on_host, request_remotely, takes_printer
 from api.cli.options import TEXT, Size, config_of, dir_option, endpoint_option, plan_option, yes_option
 from api.client.ports import find_remote_operator
 
@@ -20,6 +20,7 @@ WEIGHT = click.IntRange(0, 2**63 - 1)
 @yes_option
 @dir_option()
 @endpoint_option()
+@takes_printer
 def change(
     name: str,
     weight: int | None,
@@ -30,6 +31,7 @@ def change(
     yes: bool,
     directory: str | None,
     endpoint: str | None,
+    printer: Printer,
 ) -> None:
     """Change the weight, the zone or the capacity of the disk NAME.
 
@@ -38,7 +40,7 @@ def change(
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
-    _send(directory, endpoint, name, DiskSetting(weight, zone, capacity, force, plan), yes=yes)
+    _send(directory, endpoint, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
 
 
 @click.command(short_help="Move all data of a disk to others, before you remove it.")
@@ -49,19 +51,29 @@ def change(
 @yes_option
 @dir_option()
 @endpoint_option()
+@takes_printer
 def drain(
-    name: str, cancel: bool, force: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None
+    name: str,
+    cancel: bool,
+    force: bool,
+    plan: bool,
+    yes: bool,
+    directory: str | None,
+    endpoint: str | None,
+    printer: Printer,
 ) -> None:
     """Move all chunks of the disk NAME to others, so that it can be removed.
 
     It gets no new chunks, and serves reads until `trilith disk remove`. `trilith disk list` shows how many chunks are
     left.
     """
-    _send(directory, endpoint, name, DiskDrain(cancel, force, plan), yes=yes)
+    _send(directory, endpoint, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
-def _send(directory: str | None, endpoint: str | None, name: str, request: DiskRequest, *, yes: bool) -> None:
+def _send(
+    directory: str | None, endpoint: str | None, name: str, request: DiskRequest, printer: Printer, *, yes: bool
+) -> None:
     if remote := find_remote_operator(directory, endpoint):
-        request_remotely(remote, name, request, yes=yes)
+        request_remotely(remote, name, request, printer, yes=yes)
     else:
-        request_on_host(config_of(directory), name, request)
+        request_on_host(config_of(directory), name, request, printer)

@@ -6,7 +6,7 @@ import click
 
 from api.admin.schema import DiskRemoval
 from api.cli.disks.replace import pid_file
-from api.cli.disks.requests import request_on_host, request_remotely
+from api.cli.disks.requests import Printer, request_on_host, request_remotely, takes_printer
 from api.cli.local.process import wait_until
 from api.cli.options import TEXT, config_of, dir_option, endpoint_option, plan_option, yes_option
 from api.cli.output import say
@@ -26,26 +26,32 @@ from cluster.process import read_pid
 @yes_option
 @dir_option()
 @endpoint_option()
-def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None) -> None:
+@takes_printer
+def remove(
+    name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None, printer: Printer
+) -> None:
     """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 
     On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
     """
     if remote := find_remote_operator(directory, endpoint):
-        request_remotely(remote, name, DiskRemoval(lose_chunks, plan), yes=yes)
+        request_remotely(remote, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
     else:
-        remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)
+        remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan, printer=printer)
 
 
-def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
+def remove_daemon(
+    config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False, printer: Printer | None = None
+) -> None:
     """Remove a chunk daemon, as `trilith disk remove` does."""
     node = next((node for node in config.chunkd if node.name == name), None)
-    request_on_host(config, name, DiskRemoval(lose_chunks, plan))
+    printer = printer or Printer()
+    request_on_host(config, name, DiskRemoval(lose_chunks, plan), printer)
     if node is not None and not plan:
-        _forget(config, node)
+        _forget(config, node, printer)
 
 
-def _forget(config: Config, node: ChunkdConfig) -> None:
+def _forget(config: Config, node: ChunkdConfig, printer: Printer) -> None:
     """End the node's process, and remove its section."""
     is_here = node in local_nodes_only(config).chunkd
     if is_here and read_pid(pid_file(config, node)) is not None:
@@ -55,6 +61,6 @@ def _forget(config: Config, node: ChunkdConfig) -> None:
             say(f"process {pid} of {node.name} still runs; end it")
     remove_section(config.base, node.name)
     if is_here:
-        click.echo(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
+        printer.line(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
     else:
         say(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")

@@ -20,8 +20,9 @@ from api.admin.disks.replace import (
     plan_replacement,
     running_disk,
 )
+from api.cli.disks.requests import Printer, takes_printer
 from api.cli.grammar import Renamed
-from api.cli.options import config_of, dir_option
+from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
 from api.cli.session import administer
 from chunkd.prepare import prepare_replacement
@@ -50,8 +51,11 @@ POLL_S = 0.05
     "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
 )
 @click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
-@click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
-def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan_only: bool) -> None:
+@plan_option
+@takes_printer
+def replace(
+    name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan: bool, printer: Printer
+) -> None:
     """Replace the disk NAME with a new, empty one.
 
     Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
@@ -62,36 +66,38 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
     refuse_missing(node)
-    if not plan_only and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
+    if not plan and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
         provide_drive(config.path(node.directory))
-    started = not plan_only and _start(config, node)
+    started = not plan and _start(config, node)
 
     async def examine(admin: Admin) -> Replacement:
         if started or read_pid(pid_file(config, node)) is not None:  # an interrupted command may have started it
             await wait_started(partial(admin.nodes.wait_answered, name), pid_file(config, node))
-        plan = await plan_replacement(admin, node, disk_id)
-        if plan.found == plan.old.disk_id and not (plan_only or started or lose_chunks):
+        planned = await plan_replacement(admin, node, disk_id)
+        if planned.found == planned.old.disk_id and not (plan or started or lose_chunks):
             await complete_replacement(admin, node)
-        return plan
+        return planned
 
-    plan = administer(config, examine)
-    if plan_only:
-        click.echo(_describe(plan, config))
+    planned = administer(config, examine)
+    printer.warn(planned)
+    if plan:
+        for line in _describe(planned, config).splitlines():
+            printer.line(line)
         return
-    if plan.found == plan.old.disk_id:
+    if planned.found == planned.old.disk_id:
         if not started:
             raise Refused(
                 "DiskInUse",
-                f"{name} runs on its disk {plan.old.disk_id.hex()}. To replace it, run "
+                f"{name} runs on its disk {planned.old.disk_id.hex()}. To replace it, run "
                 f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
                 "and run this again",
             )
-        click.echo(f"{name} runs again, on the disk that it had")
+        printer.line(f"{name} runs again, on the disk that it had")
         return
-    plan.refuse_risk(accepted=lose_chunks)  # before the folder is formatted
-    if plan.risk is not None:
-        say(f"{describe_loss(plan.report)}; they are lost with it")
-    if plan.found is None:
+    planned.refuse_risk(accepted=lose_chunks)  # before the folder is formatted
+    if planned.risk is not None:
+        say(f"{describe_loss(planned.report)}; they are lost with it")
+    if planned.found is None:
         _prepare(config, node)
 
     async def act(admin: Admin) -> bytes:
@@ -99,11 +105,13 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
             await admin.nodes.wait_answered(name)
         if (found := running_disk(admin, name)) is None:
             raise Unavailable("NotStarted", f"the new disk is made; start {name}, and run this again")
-        await apply_replacement(admin, plan, found, lose_chunks=lose_chunks)
+        await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
         return found
 
-    click.echo(f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {plan.old.disk_id.hex()}")
-    left = plan.report.chunks - plan.report.missing
+    printer.line(
+        f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {planned.old.disk_id.hex()}"
+    )
+    left = planned.report.chunks - planned.report.missing
     if left:
         chunks = plural(left, "chunk")
         say(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")

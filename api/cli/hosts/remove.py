@@ -11,8 +11,8 @@ from api.admin.hosts.removal_plan import RemovalPlan
 from api.admin.hosts.remove import apply_host_removal, plan_host_removal
 from api.cli.local.first_start import stale_url_advice
 from api.cli.metadata.voters import describe_voters
-from api.cli.options import config_of, dir_option, plan_option, yes_option
-from api.cli.output import confirm, say
+from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
+from api.cli.output import confirm, print_json, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
 from api.host_sync.registration import rotation_advice
@@ -34,7 +34,8 @@ from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner
 @plan_option
 @dir_option()
 @yes_option
-def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes: bool) -> None:
+@json_option
+def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes: bool, as_json: bool) -> None:
     """Remove HOST from the cluster: move its data and its member to the other hosts, and lock it out.
 
     Run it on any host. It waits until the data is moved. If it was interrupted, run it again.
@@ -42,13 +43,20 @@ def remove(host: str, lose_chunks: bool, plan: bool, directory: str | None, yes:
     config = config_of(directory)
     planned = operate(config, partial(_plan, config, host))
     for line in _describe(planned):
-        (click.echo if plan else say)(line)
+        (click.echo if plan and not as_json else say)(line)
+    members = [{"name": name, "moves_to": place and place.host} for name, place in planned.members.items()]
+    facts = {"host": planned.host, "disks": [disk.node for disk in planned.disks], "members": members}
     if plan:
+        if as_json:
+            print_json(facts | {"removed": False, "locked_out": False})
         return
     if not yes:
         confirm()
     is_locked_out = operate(config, partial(_remove, config, planned.host, lose_chunks=lose_chunks))
-    click.echo(f"{planned.host} is removed{' and locked out' if is_locked_out else ''}")
+    if as_json:
+        print_json(facts | {"removed": True, "locked_out": is_locked_out})
+    else:
+        click.echo(f"{planned.host} is removed{' and locked out' if is_locked_out else ''}")
     say(f"If it still runs, stop it with `trilith down` there. Keep its drives until {status(config.base)} reports ok.")
     if advice := stale_url_advice(config, [planned.host], own_host(config)):
         say(advice)

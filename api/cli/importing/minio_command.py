@@ -17,7 +17,7 @@ from api.cli.importing.printing import end_with, print_plan, printed_progress
 from api.cli.importing.report import Report
 from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
 from api.cli.minio_server.ranges import expand_ranges
-from api.cli.options import reaches_cluster
+from api.cli.options import plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find
 from api.client.ports import find_operator
@@ -33,7 +33,7 @@ _FOLDERS_MAX = 4096
 @click.argument("folders", nargs=-1, required=True)
 @click.option("--bucket", "buckets", multiple=True, help="Copy only this bucket. Repeatable.")
 @click.option("--no-users", is_flag=True, help="Leave out users, groups, policies and keys.")
-@click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
+@plan_option
 @click.option("--tags", is_flag=True, help="Give earlier copies the tags and locks that they have in MinIO.")
 @click.option(
     "--jobs",

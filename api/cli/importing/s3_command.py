@@ -10,7 +10,7 @@ from api.cli.importing.printing import end_with, import_and_print, printed_progr
 from api.cli.importing.report import Report
 from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
 from api.cli.importing.source import Place, Source, SourceClient
-from api.cli.options import BUCKET, reaches_cluster
+from api.cli.options import BUCKET, plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find, require_endpoint
 from api.s3.auth.signer import DEFAULT_REGION
@@ -23,7 +23,7 @@ _KEYS_BYTES_MAX = 32 * 1024
 @click.command("s3")
 @click.argument("url")
 @click.argument("buckets", nargs=-1, type=BUCKET)
-@click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
+@plan_option
 @click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
 @click.option("--tags", is_flag=True, help="Also compare and update the tags and locks of what is copied already.")
 @click.option(

@@ -8,13 +8,13 @@ from api.cli.doubts import target_doubt
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.options import client_of, plan_option, reaches_cluster, warn
-from api.cli.output import print_json
+from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
-from api.client import names
+from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import shown
 from api.native.jobs_schema import RenameOrder
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
 
 
 @click.command()
@@ -45,8 +45,6 @@ def mv(
     One object, or a folder of up to 250, moves in one step. A larger folder moves in a job, and writes to both folders
     are refused until that ends.
     """
-    if plan and not recursive:
-        raise click.UsageError("--plan needs --recursive")
     old, new = names.parse(source), names.parse(target)
     warn(target_doubt(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
@@ -54,22 +52,37 @@ def mv(
     with client_of(directory, endpoint) as client:
         order = RenameOrder(names.as_folder(old.key), names.as_folder(new.key), new.bucket, overwrite)
         try:
-            if plan:
+            if not recursive:
+                if old == (new := names.target_for(new, old.key)):
+                    raise click.UsageError(f"{shown(str(old))} has that name already")
+                (_plan_object if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
+            elif plan:
                 print_plan(client, old.bucket, order, as_json=as_json)
-            elif recursive:
-                finish(client, start(client, old.bucket, order), waits=not no_wait, as_json=as_json)
             else:
-                _move_object(client, old, names.target_for(new, old.key), overwrite=overwrite, as_json=as_json)
+                finish(client, start(client, old.bucket, order), waits=not no_wait, as_json=as_json)
         except Refused as error:
             if error.code != "KeyExists":
                 raise
             raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
+def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
+    """Print what the move of one object would do. Raises Refused (NoSuchKey, NoSuchBucket, KeyExists)."""
+    objects.stat(client, old)
+    replaces = False
+    with suppress_refused("NoSuchKey"):
+        replaces = bool(objects.stat(client, new))
+    if replaces and not overwrite:
+        raise Refused("KeyExists", f"{str(new)!r} exists")
+    say("note: the plan for one object checks only the two names")
+    if as_json:
+        print_json({"source": str(old), "target": str(new), "replaces": replaces})
+    else:
+        click.echo(f"would move {shown(str(old))} {'over' if replaces else 'to'} {shown(str(new))}")
+
+
 def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
     """Move one object in a transaction. Raises Refused (KeyExists)."""
-    if old == new:
-        raise click.UsageError(f"{shown(str(old))} has that name already")
     first: dict[str, Any] = {"bucket": new.bucket, "key": new.key} | ({} if overwrite else {"if_none_match": "*"})
     if old.bucket == new.bucket:
         operations = [first | {"op": "rename", "source": {"key": old.key}}]

@@ -5,7 +5,8 @@ import re
 import click
 import trio
 
-from api.cli.options import config_of, dir_option
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import print_json
 from api.cli.session import operate_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
@@ -29,7 +30,8 @@ _NEXT = 0
     help="Raise it by one, or to LEVEL, which does nothing if that is reached.",
 )
 @dir_option()
-def level(wanted: int | None, directory: str | None) -> None:
+@json_option
+def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
     """Show the cluster's feature level, and the version of each member's program.
 
     After an upgrade of all members, raise it with --raise, which is refused unless all of them respond and their
@@ -49,6 +51,9 @@ def level(wanted: int | None, directory: str | None) -> None:
         return max(now, target), members
 
     now, members = operate_members(config_of(directory), act)
+    if as_json:
+        print_json({"level": now, "members": [{"name": one.name, "version": one.version or None} for one in members]})
+        return
     click.echo(f"level {now}")
     versions = (__version__, *(member.version for member in members))
     newest = max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])

@@ -6,6 +6,7 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.options import plan_option
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
@@ -25,8 +26,7 @@ def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """The options `existing` and `plan`."""
     text = "With --encrypt, --compress or --no-compress: also the objects that it has."
     existing = click.option("--existing", is_flag=True, help=text)
-    plan = click.option("--plan", is_flag=True, help="Change nothing; show the space and the time that it takes.")
-    return existing(plan(function))
+    return existing(plan_option(function))
 
 
 def encrypt_existing(client: Client, bucket: str) -> None:

@@ -29,7 +29,7 @@ from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
-from api.cli.options import reaches_cluster, warn
+from api.cli.options import plan_option, reaches_cluster, warn
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
@@ -58,7 +58,7 @@ class Options:
 
     checksum: bool
     delete: bool
-    dry_run: bool
+    plan: bool
 
 
 @dataclass
@@ -75,14 +75,14 @@ class Result:
 @click.argument("target", shell_complete=complete_name_or_file)
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
 @click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
-@click.option("-n", "--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
+@plan_option
 @reaches_cluster
 def sync(
     source: str,
     target: str,
     delete: bool,
     checksum: bool,
-    dry_run: bool,
+    plan: bool,
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
@@ -95,7 +95,7 @@ def sync(
 
     After an interruption, the same command continues. Where FOLDER could be the name of a bucket, write ./FOLDER.
     """
-    options = Options(checksum, delete, dry_run)
+    options = Options(checksum, delete, plan)
     uploads = _is_upload(source, target)
     access = find(directory, endpoint)
     result = Result()
@@ -107,21 +107,21 @@ def sync(
             else:
                 _download(client, names.parse(source), Path(target), options, result, progress)
     finally:
-        for line in () if as_json else _lines(result, dry_run=dry_run):
+        for line in () if as_json else _lines(result, plan=plan):
             click.echo(line)
     if as_json:
         changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
         failed = result.skipped.as_json()
-        print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": dry_run})
+        print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": plan})
     else:
-        say(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if dry_run else ''}")
+        say(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
     result.skipped.finish()
 
 
-def _lines(result: Result, *, dry_run: bool) -> Iterator[str]:
+def _lines(result: Result, *, plan: bool) -> Iterator[str]:
     words = {"store": "stored", "fetch": "fetched", "delete": "deleted"}
     for action, name, size in result.done:
-        yield f"{f'would {action}' if dry_run else words[action]} {shown(name)} {human_bytes(size)}"
+        yield f"{f'would {action}' if plan else words[action]} {shown(name)} {human_bytes(size)}"
 
 
 def _is_upload(source: str, target: str) -> bool:
@@ -160,7 +160,7 @@ def upload(
             f"deleted. `trilith rm -r {target}` deletes all",
         )
     kept = KeptEncryption(client, target.bucket)
-    with equal_files(access.endpoint, folder, target, read_only=options.dry_run) as equal:
+    with equal_files(access.endpoint, folder, target, read_only=options.plan) as equal:
         for file, name in files:
             entry = there.pop(name.key, None)
             with result.skipped.errors_of(str(file)):
@@ -168,7 +168,7 @@ def upload(
                     if entry is not None and _is_uploaded(client, target.bucket, entry, file, options, equal):
                         result.unchanged += 1
                         continue
-                    if not options.dry_run:
+                    if not options.plan:
                         _store(
                             access, client, file, name, progress, equal, kept.headers(None if entry is None else name)
                         )
@@ -181,7 +181,7 @@ def upload(
         path = folder / entry.key.removeprefix(prefix)
         if left_out.isdisjoint((path, *path.parents)):
             gone.append(Name(target.bucket, entry.key))
-    for name in gone if options.dry_run else removing(client, gone):
+    for name in gone if options.plan else removing(client, gone):
         result.done.append(("delete", f"{name.bucket}/{name.key}", there[name.key].size))
 
 
@@ -232,7 +232,7 @@ def _download(client: Client, source: Name, folder: Path, options: Options, resu
         if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
             result.unchanged += 1
             return
-        if not options.dry_run:
+        if not options.plan:
             objects.get_file(client, Name(source.bucket, key), file, progress)
             time_ns = round(_created_s(entry) * 1000) * 1_000_000
             os.utime(file, ns=(time_ns, time_ns))
@@ -272,9 +272,9 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
     for root, others in plan:
         for file in others:
             result.done.append(("delete", str(file), file.lstat().st_size))
-            if not options.dry_run:
+            if not options.plan:
                 file.unlink()
-        if others and root != folder and not options.dry_run and not any(root.iterdir()):
+        if others and root != folder and not options.plan and not any(root.iterdir()):
             root.rmdir()
 
 

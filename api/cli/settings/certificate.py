@@ -8,8 +8,8 @@ from cryptography import x509
 
 from api.cli.grammar import Verbs
 from api.cli.local.first_start import advice_for_clients, https_settings, plain_port_warning
-from api.cli.options import config_of, dir_option
-from api.cli.output import say
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import print_json, say
 from api.cli.restarts import Restarts
 from api.cli.sharing import Sharing
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
@@ -29,9 +29,10 @@ def certificate() -> None:
 
 @certificate.command("list")
 @dir_option("the cluster")
-def list_certificate(directory: str | None) -> None:
+@json_option
+def list_certificate(directory: str | None, as_json: bool) -> None:
     """Show the names, the issuer and the expiry of this host's certificate."""
-    _show(config_of(directory))
+    _show(config_of(directory), as_json=as_json)
 
 
 @certificate.command("set")
@@ -100,22 +101,30 @@ def _spread(config: Config, sharing: Sharing) -> None:
     sharing.finish(restarts)
 
 
-def _show(config: Config) -> None:
+def _show(config: Config, *, as_json: bool = False) -> None:
     if (file := _present_file(config)) is None:
         say("the cluster has no certificate for clients; `trilith certificate set` or `renew NAME` gives it one")
+        if as_json:
+            print_json({"certificate": None})
         return
     try:
         found = x509.load_pem_x509_certificates(file.read_bytes())[0]
     except ValueError as error:
         raise Refused("BadKeys", f"{file} has no certificate: {error}") from error
     alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
-    click.echo(f"names    {', '.join(str(name.value) for names in alternatives for name in names)}")
-    click.echo(f"issuer   {found.issuer.rfc4514_string()}")
-    if public.has_authority(file.parent):
-        limits = public.limits_of(file.parent)
+    names, issuer = [str(name.value) for some in alternatives for name in some], found.issuer.rfc4514_string()
+    is_own = public.has_authority(file.parent)
+    limits = public.limits_of(file.parent) if is_own else None
+    if as_json:
+        facts = {"names": names, "issuer": issuer, "expires": found.not_valid_after_utc}
+        print_json({"certificate": facts | {"renews_itself": is_own, "limits": limits}})
+        return
+    click.echo(f"names    {', '.join(names)}")
+    click.echo(f"issuer   {issuer}")
+    if is_own:
         unlimited = "none; `trilith certificate renew --new-authority` limits the authority to the cluster's names"
         click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
-    renewal = "; it renews itself before that" if public.has_authority(file.parent) else ""
+    renewal = "; it renews itself before that" if is_own else ""
     click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}{renewal}")
     if advice := advice_for_clients(config, own_host(config)):
         say(advice)

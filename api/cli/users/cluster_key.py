@@ -19,8 +19,8 @@ import msgspec
 
 from api.backup.opening import open_destination
 from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option
-from api.cli.output import say
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import print_json, say
 from api.cli.session import operate
 from api.cli.sharing import Sharing
 from api.client.progress import shown
@@ -58,11 +58,17 @@ def cluster_key() -> None:
 
 @cluster_key.command("list")
 @dir_option("the cluster")
-def show(directory: str | None) -> None:
+@json_option
+def show(directory: str | None, as_json: bool) -> None:
     """List the cluster keys of this host, by a hash of each, once all its API processes use them."""
     config = config_of(directory)
     wait_until_loaded(config)
     keys = read_cluster_keys(_file(config))
+    if as_json:
+        formers = [{"id": key_id(one.key).hex(), "since_s": one.since} for one in keys.former]
+        following = keys.next and key_id(keys.next).hex()
+        print_json({"current": key_id(keys.current).hex(), "next": following, "former": formers})
+        return
     click.echo(f"{key_id(keys.current).hex()}  encrypts")
     if keys.next is not None:
         click.echo(f"{key_id(keys.next).hex()}  next")

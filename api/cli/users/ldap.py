@@ -1,13 +1,11 @@
 """`trilith ldap`: tries the settings of the LDAP directory."""
 
-from collections.abc import Iterable
-
 import click
 
 from api.access.external import stand_in_name
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, config_of, dir_option
-from api.cli.output import say
+from api.cli.options import TEXT, config_of, dir_option, json_option
+from api.cli.output import print_json, say
 from api.cli.users.iam import Iam
 from api.client.progress import shown
 from api.iam.ldap.directory import Directory, Person
@@ -23,7 +21,8 @@ def ldap() -> None:
 @ldap.command("test")
 @click.argument("name", type=TEXT, required=False)
 @dir_option()
-def try_directory(name: str | None, directory: str | None) -> None:
+@json_option
+def try_directory(name: str | None, directory: str | None, as_json: bool) -> None:
     """Try each server from this host, or show the groups and policies of the user NAME."""
     config = config_of(directory)
     if not config.ldap.urls:
@@ -32,26 +31,25 @@ def try_directory(name: str | None, directory: str | None) -> None:
     if name is None:
         for url in config.ldap.urls:
             Directory(config).check(url)
-            click.echo(f"{url} works")
+            click.echo(f"{url} works", err=as_json)
+        if as_json:
+            print_json({"working": config.ldap.urls})
         return
     if (person := Directory(config).find(name)) is None:
         raise Refused("NoSuchUser", f"ldap.user_filter finds no user {name!r} below ldap.user_bases")
-    _show("user", [person.dn])
-    _show("group", person.groups)
-    _show("policy", person.policies)
     try:
         attached = _policies_of_stand_ins(person, directory)
     except TrilithError as error:
         say(f"only the policies in ldap.policies are known, because the cluster gave no others: {error.message}")
         attached = set()
-    _show("policy", sorted(attached.difference(person.policies)))
-    if not person.policies and not attached:
+    policies = [*person.policies, *sorted(attached.difference(person.policies))]
+    for label, values in (("user", [person.dn]), ("group", person.groups), ("policy", policies)):
+        for value in values:
+            click.echo(f"{label:8}{shown(value)}", err=as_json)
+    if not policies:
         raise Refused("AccessDenied", "this user cannot sign in, because no policy was found for these DNs")
-
-
-def _show(label: str, values: Iterable[str]) -> None:
-    for value in values:
-        click.echo(f"{label:8}{shown(value)}")
+    if as_json:
+        print_json({"user": person.dn, "groups": person.groups, "policies": policies})
 
 
 def _policies_of_stand_ins(person: Person, directory: str | None) -> set[str]:

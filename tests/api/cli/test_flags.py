@@ -1,10 +1,13 @@
-"""Each option in the help has one meaning.
+"""Each option in the help has one meaning, each preview has the same options, and each report takes --json.
 
 The table has each option that several commands share, with its meaning and those commands. Before you enter another
 command, check that the option means the same there; otherwise choose another name.
 """
 
+import re
 from collections import defaultdict
+
+import click
 
 from tests.api.cli.listed import listed_commands, listed_options
 
@@ -34,6 +37,7 @@ MEANINGS = """
 --dir                 | the folder of the cluster on this host          | *
 --discard-newer       | drop changes that a recovery lacks              | disk join
 --disk                | the folder of a disk                            | autojoin backup init join recover up
+--dry-run             | --plan                                          | *
 --encrypt             | encrypt new objects                             | bucket cp put
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
@@ -58,7 +62,7 @@ MEANINGS = """
 --operator-endpoint   | the URL of the operator port                    | import login
 --overwrite           | replace objects at the destination              | backup mv replication
 --password-file       | the secret for signing in at a target           | notification target
---plan                | print what would happen, and change nothing | apply bucket disk host import mv recover resume
+--plan                | print what would happen, and change nothing     | *
 --port                | the number of the object port                   | backup edge init recover up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
@@ -86,8 +90,39 @@ MEANINGS = """
 --versions            | also former versions and delete markers         | backup inventory ls
 --yes                 | do not ask for confirmation                     | *
 --zone                | a failure zone                                  | disk join
+-n                    | --plan                                          | *
 -r                    | --recursive                                     | *
 """
+
+WITHOUT_JSON = {
+    "runs a server, or talks with another host": "up, server, autojoin, edge run, join, host add, host replace",
+    "prints a file in the format of another program": """service, completion, man, openapi, report, metrics alerts,
+        metrics dashboard, metrics scrape-config""",
+    "only acts, and its exit code is the result": """init, down, login, profile remove, profile use, key rotate-root,
+        class add, class set, class remove, backup unschedule, settings set, settings remove, certificate set,
+        certificate renew, alert test, cluster-key add, cluster-key remove, cluster-key rotate, process restart,
+        process stop, process start, process cert, member add, member remove, member move-leader, member replace,
+        member prepare""",
+}
+
+
+def test_each_command_takes_json_unless_it_reports_nothing() -> None:
+    commands = {name: each for name, each in listed_commands().items() if not isinstance(each, click.Group)}
+    lacking = {name: each for name, each in commands.items() if "--json" not in listed_options(each)}
+    assert lacking.keys() == {name.strip() for names in WITHOUT_JSON.values() for name in names.split(",")}
+    for name, command in lacking.items():
+        assert not command.help.startswith(("List", "Show")), name
+        assert "--plan" not in listed_options(command), name
+    callbacks = {listed_options(each)["--json"].callback for name, each in commands.items() if name not in lacking}
+    assert len(callbacks) == 1, "only `json_option` also prints errors as JSON"
+
+
+def test_each_preview_has_all_spellings() -> None:
+    preview = re.compile(r"--plan|dry.run|preview|simulat|what would|changes? nothing", re.I)
+    for name, command in listed_commands().items():
+        for flag, option in listed_options(command).items():
+            if preview.search(f"{flag} {option.help}"):
+                assert option.opts == ["--plan", "--dry-run", "-n"], f"{name} needs `plan_option`"
 
 
 def test_an_option_that_commands_share_has_its_meaning_in_the_table() -> None:

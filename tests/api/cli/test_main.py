@@ -12,6 +12,8 @@ from api.cli.grammar import Verbs
 from api.cli.main import main
 from tests.api.cli.listed import listed_commands
 
+FIRST_WEEK = "up server status bucket ls cp rm sync share user backup down"
+
 
 @pytest.mark.parametrize(
     ("words", "option"),
@@ -63,10 +65,10 @@ def test_a_command_does_not_import_what_it_does_not_use(words: list[str], unused
     assert done.stdout.splitlines()[-1] == b"imported:"
 
 
-def test_the_help_begins_with_five_commands_and_lists_no_predecessor() -> None:
+def test_the_help_begins_with_twelve_commands_and_lists_no_predecessor() -> None:
     text = CliRunner().invoke(main, ["--help"], terminal_width=80).output
     first = text.partition("Start here:\n")[2].partition("\n\n")[0]
-    assert [line.split()[0] for line in first.splitlines()] == ["up", "bucket", "cp", "ls", "status"]
+    assert " ".join(line.split()[0] for line in first.splitlines()) == FIRST_WEEK
     assert [name for name in PREDECESSORS if f"\n  {name} " in text] == []
 
 

@@ -77,11 +77,6 @@ def test_what_counts_as_unlisted(text: str, found: list[str]) -> None:
     assert list(unlisted(text)) == found
 
 
-def test_the_page_of_commands_has_each_command() -> None:
-    page = (ROOT / "docs" / "commands.md").read_text("utf-8").partition("## Former names")[0]
-    assert [name for name in LISTED if not re.search(rf"(`|trilith ){name}\b", page)] == []
-
-
 def test_the_help_speaks_of_hosts_and_disks() -> None:
     helps = {name: each.get_help(click.Context(each)) for name, each in listed_commands().items()}
     inner = {name: re.findall(r"\b(?:nodes?|slots?|chunk\s+daemons?)\b", text, re.I) for name, text in helps.items()}

@@ -65,6 +65,12 @@ async def test_objects_and_folders_are_moved(monkeypatch):
         assert "--recursive" in (await trilith("mv", "photos/a", "photos/dog", code=3)).stderr
         await trilith("mv", "photos/a/", "photos/b/", code=2)
         await trilith("mv", "photos/ab", "s3://photos/ab", code=2)
+        assert "would move photos/ab to photos/c" in (await trilith("mv", "photos/ab", "photos/c", "--dry-run")).stdout
+        await trilith("mv", "photos/c", "photos/d", "--plan", code=3)
+        await trilith("mv", "photos/ab", "none/d", "--plan", code=3)
+        await site.put("taken")
+        assert "--overwrite" in (await trilith("mv", "photos/ab", "photos/taken", "--plan", code=1)).stderr
+        await trilith("rm", "photos/taken")
         await trilith("mv", "-r", "photos/a", "photos/a/b", code=1)
         await trilith("mv", "-r", "photos/none", "photos/b", code=3)
         assert "3 created" in (await trilith("mv", "-r", "photos/a", "photos/z", "--plan")).stdout
