@@ -8,13 +8,15 @@ S3's DeleteObject adds `x-amz-if-match-last-modified-time` and `x-amz-if-match-s
 version. Dates are compared in whole seconds, the precision of HTTP dates.
 """
 
-from typing import NamedTuple
+import msgspec
 
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.results import Failed, refused
 
+NO_CONDITION = Condition()
 
-class Present(NamedTuple):
+
+class Present(msgspec.Struct, frozen=True):
     """The properties of a version that conditions depend on."""
 
     etag: str

@@ -1,5 +1,7 @@
 """Commands as they are in the log."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from metaraft.protocol.clock import Reading
@@ -59,3 +61,13 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
     state_time_ms: int
     envelopes: tuple[msgspec.Raw, ...]
     reading: Reading | None = None
+
+
+class DecodedBatch(msgspec.Struct, frozen=True):
+    """A `Batch` in memory. A member decodes each command once. `has_checked_versions`: this process has proposed the
+    batch, and so has found that each envelope claims the version that its command needs."""
+
+    state_time_ms: int
+    envelopes: Sequence[Envelope]
+    reading: Reading | None = None
+    has_checked_versions: bool = False

@@ -16,13 +16,12 @@ An added field follows all older fields, and its default means what the program 
 default it needs no level, and `metaraft.rows.encoding` leaves it out of the row.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache
-from operator import attrgetter
 from typing import Any, TypeAliasType, get_args
 
 from msgspec import NODEFAULT, Struct
-from msgspec.structs import fields, replace
+from msgspec.structs import astuple, fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -31,52 +30,15 @@ from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
 from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, Coded
 from metaraft.protocol.targets import ADDED_TARGET_KINDS, TargetKind
 
-type _Getter = Callable[[Struct], tuple[object, ...]]
+type _Rule = Callable[[Any], int]
+"""Returns the level that a value needs."""
 
 _ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS, **ADDED_TARGET_KINDS}
 
 
 def version_needed(command: AnyCommand) -> int:
     """The lowest feature level that covers everything in the command."""
-    return command.level_min if _has_one_level(type(command)) else _level_by_fields(command)
-
-
-@cache
-def _has_one_level(kind: type[Struct]) -> bool:
-    """Whether no field of such a command can need a higher level than the command itself."""
-    return not ("scheme" in kind.__struct_fields__ or added_fields(kind) or fields_containing(kind, _may_be_added))
-
-
-def _may_be_added(annotation: object) -> bool:
-    return annotation in (ChecksumAlgorithm, EntityKind, TargetKind, ChunkRef) or hasattr(annotation, "added")
-
-
-def _level_by_fields(command: AnyCommand) -> int:
-    if type(command) is RegisterDisk:
-        # The state machine ignores these two fields here, and released programs send them at level 1.
-        command = RegisterDisk(replace(command.disk, down_since_ms=None, seat=b""))
-    level = max(command.level_min, CODING_LEVEL if isinstance(getattr(command, "scheme", None), Coded) else 1)
-    values: list[Any] = [command]
-    for value in values:  # the list grows as the loop runs: recursion took twice as long (measured)
-        kind: type = type(value)
-        if kind is tuple:
-            values += value
-        elif kind is ChunkRef:
-            level = max(level, 1 if value.frames is None else COMPRESSION_LEVEL)
-        elif (to_check := _fields_to_check(kind)) is not None:
-            added, defaults, checksums, nested = to_check
-            if added(value) != defaults:
-                used = [since for name, default, since in added_fields(kind) if getattr(value, name) != default]
-                level = max(level, *used)
-            for name in checksums:
-                for algorithm in ADDED_ALGORITHMS.keys() & getattr(value, name):
-                    level = max(level, ADDED_ALGORITHMS[algorithm])
-            values += filter(None, nested(value))
-        elif kind is dict:
-            values += (*value, *value.values())
-        elif kind is str:
-            level = max(level, _ADDED_WORDS.get(value, 1))
-    return level
+    return _rules[type(command)](command)
 
 
 @cache
@@ -109,19 +71,65 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
     return [field.name for field in fields(kind) if contains(field.type)]
 
 
+class _Rules(dict[type, _Rule]):
+    """The rule of each type, made at its first use."""
+
+    def __missing__(self, kind: type) -> _Rule:
+        rule = self[kind] = _struct_rule(kind) if issubclass(kind, Struct) else lambda _: 1
+        return rule
+
+
+def _highest(values: Iterable[object]) -> int:
+    level = 1
+    for value in values:
+        if (needed := _rules[type(value)](value)) > level:
+            level = needed
+    return level
+
+
+def _may_be_added(annotation: object) -> bool:
+    return annotation in (ChecksumAlgorithm, EntityKind, TargetKind, ChunkRef) or hasattr(annotation, "added")
+
+
 @cache
-def _fields_to_check(kind: type) -> tuple[_Getter, tuple[object, ...], list[str], _Getter] | None:
-    """The added fields of a struct and their defaults, its dicts of checksums, and its other fields that may contain
-    additions; None for other types. The remaining fields are skipped."""
-    if not issubclass(kind, Struct):
-        return None
-    checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
-    nested = fields_containing(kind, _may_be_added)
-    added = {name: default for name, default, _ in added_fields(kind)}
-    others = [name for name in nested if name not in checksums]
-    return _getter([*added]), tuple(added.values()), checksums, _getter(others)
+def _struct_rule(kind: type[Struct]) -> _Rule:
+    """A rule that looks only at the fields that may need a level."""
+    level_min: int = getattr(kind, "level_min", 1)
+    names, added = kind.__struct_fields__, added_fields(kind)
+    first_added, defaults = len(names) - len(added), tuple(default for _, default, _ in added)
+    assert names[first_added:] == tuple(name for name, _, _ in added), "added fields follow all others"
+    checksums = [at for at, field in enumerate(fields(kind)) if field.type == dict[ChecksumAlgorithm, Checksum]]
+    nested = [at for at in map(names.index, fields_containing(kind, _may_be_added)) if at not in checksums]
+    has_scheme = hasattr(kind, "level_min") and "scheme" in names
+
+    def rule(value: Any) -> int:
+        level, values = level_min, astuple(value)
+        if values[first_added:] != defaults:
+            level = max(level, *[since for name, default, since in added if getattr(value, name) != default])
+        if has_scheme and isinstance(value.scheme, Coded):
+            level = max(level, CODING_LEVEL)
+        for at in checksums:
+            if not ADDED_ALGORITHMS.keys().isdisjoint(values[at]):
+                level = max(level, _highest(values[at]))
+        for at in nested:
+            if (inner := values[at]) and (needed := _rules[type(inner)](inner)) > level:
+                level = needed
+        return level
+
+    return rule
 
 
-def _getter(names: list[str]) -> _Getter:
-    """As `attrgetter`, which returns a tuple only for several names."""
-    return attrgetter(*names) if len(names) > 1 else lambda value: tuple([getattr(value, name) for name in names])
+def _registration_level(command: RegisterDisk) -> int:
+    """The state machine ignores two fields of the disk, and released programs send them at level 1."""
+    return _struct_rule(RegisterDisk)(RegisterDisk(replace(command.disk, down_since_ms=None, seat=b"")))
+
+
+_rules = _Rules(
+    {
+        tuple: _highest,
+        dict: lambda items: _highest((*items, *items.values())),
+        str: lambda word: _ADDED_WORDS.get(word, 1),
+        ChunkRef: lambda ref: 1 if type(ref.stored) is int else COMPRESSION_LEVEL,
+        RegisterDisk: _registration_level,
+    }
+)

@@ -343,7 +343,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     @property
     def saved_bytes(self) -> int:
         """What compression saves in each replica."""
-        return self.body.saved_bytes if isinstance(self.body, Parts | Assembled) else 0
+        return self.body.saved_bytes if isinstance(self.body, (Parts, Assembled)) else 0
 
     @property
     def is_archived(self) -> bool:

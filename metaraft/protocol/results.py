@@ -4,7 +4,7 @@ Results are stored in rows, under their command's idempotency key. So a new fiel
 named in the struct's `added` (`metaraft.protocol.levels`).
 """
 
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, final
 
 import msgspec
 
@@ -145,6 +145,7 @@ class TimeReserved(msgspec.Struct, frozen=True, tag="time_reserved"):
     wait_ms: int
 
 
+@final
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
     """A deterministic refusal by the state machine, with a code and a message as in `cluster.errors`.
 

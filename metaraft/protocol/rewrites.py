@@ -49,7 +49,7 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
 
     def has(self, part: Part | PartHead) -> bool:
         """Whether a part has the scheme that it should have."""
-        return part.scheme == self.scheme_of(part.size)
+        return part.scheme == scheme_for(self.scheme, part.size)
 
     def move_to(self, part: Part | PartHead) -> Replicated | None:
         """The scheme that a part gets by a move of its references, because only the number of replicas differs."""
@@ -64,7 +64,7 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
 
 def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
     """How a version or an upload in this bucket should be stored. An upload keeps its chunks until it is completed."""
-    has_content = isinstance(stored, Version) and not isinstance(stored.body, DeleteMarker)
+    has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
     encrypt = bucket.encrypts_existing and has_content and stored.encryption is None
     if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):

@@ -5,7 +5,7 @@ the added fields at its end that have their defaults (`metaraft.protocol.levels`
 writes which does not know the fields. The same holds for a struct inside another one, such as a part of a version.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -17,59 +17,60 @@ type _Trim = Callable[[Any], object]
 
 _encode = msgspec.msgpack.Encoder().encode
 
-_trimmers: dict[type, _Trim | None] = {}
-"""The result of `_trimmer` for each type. A lookup here is faster than a call of `functools.cache` (measured)."""
-
 
 def encode_row(value: object) -> bytes:
     """The value as it is stored: MessagePack, without unused added fields."""
-    trim = _trimmers.get(type(value), _trimmed)
+    trim = _trimmers[type(value)]
     return _encode(value if trim is None else trim(value))
 
 
-def _trimmed(value: object) -> object:
-    kind = type(value)
-    if kind not in _trimmers:
-        _trimmers[kind] = _trimmer(kind)
-    trim = _trimmers[kind]
-    return value if trim is None else trim(value)
+class _Trimmers(dict[type, _Trim | None]):
+    """The result of `_trimmer` for each type. A lookup here is faster than a call of `functools.cache` (measured)."""
+
+    def __missing__(self, kind: type) -> _Trim | None:
+        trim = self[kind] = _trimmer(kind)
+        return trim
+
+
+_trimmers = _Trimmers()
+
+
+def _trimmed_items(items: Iterable[object]) -> list[object]:
+    return [item if (trim := _trimmers[type(item)]) is None else trim(item) for item in items]
 
 
 def _trimmer(kind: type) -> _Trim | None:
     """The function that removes unused added fields from values of a type; None if the type cannot have any."""
     if kind in (tuple, list):
-        return lambda items: [*map(_trimmed, items)]
+        return _trimmed_items
     if kind is dict:
-        return lambda items: {key: _trimmed(item) for key, item in items.items()}
+        return lambda items: dict(zip(items, _trimmed_items(items.values()), strict=True))
     return _struct_trimmer(kind) if issubclass(kind, msgspec.Struct) else None
 
 
 def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
-    names, config = kind.__struct_fields__, kind.__struct_config__
+    config = kind.__struct_config__
+    tag = () if config.tag is None else (config.tag,)
+    names = (config.tag_field,) * len(tag) + kind.__struct_fields__
+    keys = None if config.array_like else names[: len(tag)] + kind.__struct_encode_fields__
     defaults = tuple(default for _, default, _ in added_fields(kind))
     first = len(names) - len(defaults)
-    nested = [names.index(name) for name in fields_containing(kind, lambda one: hasattr(one, "added"))]
-    tag = {} if config.tag is None else {config.tag_field: config.tag}
-
-    def used_values(value: msgspec.Struct) -> tuple[object, ...]:
-        values = astuple(value)
-        if values[first:] == defaults:  # the common case
-            return values[:first]
-        while values[-1] == defaults[len(values) - first - 1]:
-            values = values[:-1]
-        return values
+    nested = [names.index(name, len(tag)) for name in fields_containing(kind, lambda one: hasattr(one, "added"))]
 
     def trim(value: msgspec.Struct) -> object:
-        values = list(used_values(value))
-        for index in nested:
-            if index >= len(values):
-                break
-            if values[index] is not None:
-                values[index] = _trimmed(values[index])
-        if config.array_like:
-            return [*tag.values(), *values]
-        return tag | dict(zip(kind.__struct_encode_fields__, values, strict=False))
+        values, count = tag + astuple(value), first
+        if values[first:] != defaults:
+            count = len(values)
+            while values[count - 1] == defaults[count - first - 1]:
+                count -= 1
+        used: Any = values[:count]
+        if nested:
+            used = [*used]
+            for at in nested:
+                if at >= count:
+                    break
+                if (trim_inner := _trimmers[type(used[at])]) is not None:
+                    used[at] = trim_inner(used[at])
+        return used if keys is None else dict(zip(keys, used))  # noqa: B905 - the keys of unused fields are left over
 
-    if not defaults and not nested:
-        return None
-    return used_values if config.array_like and not tag and not nested else trim
+    return trim if defaults or nested else None

@@ -170,8 +170,8 @@ class LmdbReader:
             cursor = self._cursor = self._txn.cursor()
         if not cursor.set_range(start):
             return None
-        key, stored = cursor.item()
-        return None if key >= stop else (key, unseal(key, stored))
+        key = cursor.key()
+        return None if key >= stop else (key, unseal(key, cursor.value()))
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         cursor = self._txn.cursor()
@@ -190,11 +190,14 @@ class LmdbRows(LmdbReader):
         super().__init__(txn)
         self._put = txn.put
         self._sum = set_hash
+        self._summed = 0  # changes that are in the sum
         self.changes: list[tuple[bytes, int]] = []
         """The key of each changed row, and the change of the set hash."""
 
     @property
     def set_hash(self) -> int:
+        self._sum += sum([by for _, by in self.changes[self._summed :]])
+        self._summed = len(self.changes)
         return self._sum % SET_HASH_MODULUS
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -207,23 +210,19 @@ class LmdbRows(LmdbReader):
             if len(old) > SHRINK_BYTES_MIN and len(stored) < len(old):
                 self._txn.delete(key)
         self._put(key, stored)
-        self._changed(key, by)
+        self.changes.append((key, by))
 
     def insert(self, key: bytes, value: bytes) -> None:
         stored = seal(key, value)
         new = self._put(key, stored, overwrite=False)
         assert new, "an inserted row is new"
-        self._changed(key, row_hash(key, stored))
+        self.changes.append((key, row_hash(key, stored)))
 
     def delete(self, key: bytes) -> None:
         old = self._txn.pop(key)
         assert old is not None, "a removed row is there"
         unseal(key, old)
-        self._changed(key, -row_hash(key, old))
-
-    def _changed(self, key: bytes, by: int) -> None:
-        self._sum += by
-        self.changes.append((key, by))
+        self.changes.append((key, -row_hash(key, old)))
 
     def note(self, key: bytes, value: bytes) -> None:
         """Write a LOCAL row: these are not in the set hash."""

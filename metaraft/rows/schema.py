@@ -451,11 +451,9 @@ def conversion_bucket(row_key: bytes) -> bytes:
 
 def scheme_bytes(scheme: Scheme) -> bytes:
     """A scheme as part of a key: `SCHEME_BYTES` long. The upper six bits of the first byte are the pool."""
-    match scheme:
-        case Replicated(n, pool):
-            return bytes([pool << 2 | 1, n, 0])
-        case Coded(k, m, pool):
-            return bytes([pool << 2 | 2, k, m])
+    if isinstance(scheme, Replicated):
+        return bytes((scheme.pool << 2 | 1, scheme.n, 0))
+    return bytes((scheme.pool << 2 | 2, scheme.k, scheme.m))
 
 
 def parse_scheme(data: bytes) -> Scheme:

@@ -123,7 +123,7 @@ class Counters:
 
     def bucket_of(self, space: int, name: str, bucket_id: int | None = None) -> Bucket | Failed:
         """The bucket of that name in a space, and with that id if one is given. Refused: NoSuchBucket."""
-        bucket = self.bucket(name)
+        bucket = self._buckets.get(name) or self.bucket(name)
         if bucket is None or bucket.space != space or bucket_id not in (None, bucket.bucket_id):
             return no_such_bucket(name)
         return bucket
@@ -170,7 +170,8 @@ class Counters:
         counted = self._usage.setdefault((bucket.space, bucket.bucket_id, owner), [0, 0])
         counted[0] += size
         counted[1] += objects
-        self.charge(bucket, size, objects)
+        if bucket.limited:
+            self.charge(bucket, size, objects)
 
     def add_preserved(self, key: bytes, size: int, objects: int) -> None:
         """Add bytes and objects, which may be negative, to the KEPT, TWIN or SAVING row with this key."""

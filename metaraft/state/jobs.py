@@ -324,7 +324,7 @@ class Steps:
         newest = newest_version(counters, place)
         is_restore = self.scope.kind == "restore"
         is_twin = is_restore and restores_as_twin(counters.rows, counters.state.level, self.target, source.revision)
-        judged = place._replace(bucket=replace(self.target, limited=False)) if is_twin else place
+        judged = replace(place, bucket=replace(self.target, limited=False)) if is_twin else place
         failed = no_room(counters, judged, newest, source.size) or unusable_key(counters, source.encryption)
         if failed is None:
             if self.scope.bucket != self.scope.to_bucket:

@@ -26,7 +26,7 @@ from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
@@ -103,6 +103,18 @@ class UnknownMeaning(Exception):
     """An entry cannot be applied: a newer program wrote it, or it is corrupt. The member must stop."""
 
 
+def decode_batch(entry: bytes) -> DecodedBatch:
+    """Raises UnknownMeaning."""
+    try:
+        batch = _decode_batch(entry)
+    except UNDECODABLE as error:
+        raise UnknownMeaning(f"the log has an entry that is not a batch: {error}") from error
+    try:
+        return DecodedBatch(batch.state_time_ms, [*map(_decode_envelope, batch.envelopes)], batch.reading)
+    except UNDECODABLE as error:
+        raise UnknownMeaning(f"the log has an unknown command: {error}") from error
+
+
 def _touch(counters: Counters, space: int, _command: commands.steward.Touch) -> Result:
     return Done(counters.revision(space))
 
@@ -142,7 +154,7 @@ def _in_bucket(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Co
 
     def apply_in_bucket(counters: Counters, space: int, command: Any) -> Result:
         bucket = counters.bucket_of(space, command.bucket)
-        return bucket if isinstance(bucket, Failed) else apply(counters, bucket, command)
+        return bucket if type(bucket) is Failed else apply(counters, bucket, command)
 
     return apply_in_bucket
 
@@ -337,6 +349,7 @@ class Machine:
                 f"the rows are at level {self._counters.state.level}; this program knows up to {LEVEL}"
             )
         self.results = KeptResults(rows, self._counters.state.turn)
+        self._has_checked_versions = False  # of the present batch
         self.changes = 0
         """Counts the executed commands, except those that an idle steward repeats. It is not stored."""
 
@@ -354,15 +367,13 @@ class Machine:
         """The newest revision of a space."""
         return self._counters.revision(space)
 
-    def apply(self, entry: bytes) -> list[bytes]:
-        """Apply an encoded `Batch`. Returns the encoded result of each envelope.
+    def apply(self, entry: bytes | DecodedBatch) -> list[bytes]:
+        """Apply a batch. Returns the encoded result of each envelope.
 
         The rows are consistent only after `flush`. Raises UnknownMeaning, and Corrupt (RowRot) for a corrupt row.
         """
-        try:
-            batch = _decode_batch(entry)
-        except UNDECODABLE as error:
-            raise UnknownMeaning(f"the log has an entry that is not a batch: {error}") from error
+        batch = entry if isinstance(entry, DecodedBatch) else decode_batch(entry)
+        self._has_checked_versions = batch.has_checked_versions
         state = self._counters.state
         state.state_time_ms = max(state.state_time_ms, batch.state_time_ms)
         if batch.reading is not None and state.level >= 3:
@@ -374,11 +385,7 @@ class Machine:
         kept: dict[bytes, bytes] = {}  # new results by idempotency key
         expiry_ms = 0
         results = []
-        for raw in batch.envelopes:
-            try:
-                envelope = _decode_envelope(raw)
-            except UNDECODABLE as error:
-                raise UnknownMeaning(f"the log has an unknown command: {error}") from error
+        for envelope in batch.envelopes:
             encoded = kept.get(envelope.key) or self.results.recall(envelope.key, self._counters.state)
             if encoded is None:
                 result, keep = self._execute(envelope)
@@ -440,7 +447,7 @@ class Machine:
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
         # A leader that knows the needed version refuses such a command.
-        if (needed := version_needed(command)) > envelope.version:
+        if not self._has_checked_versions and (needed := version_needed(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)

@@ -7,6 +7,7 @@ Rules:
 * A version gets its revision and its creation time here, unless it keeps the time of an original.
 * A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row,
   unless a snapshot or the history preserves the version.
+* A put or a delete makes no call for a feature that it does not use, because all writes of a cluster share one core.
 """
 
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ from metaraft.protocol.commands.objects import (
     SetAcl,
     SetTags,
 )
-from metaraft.protocol.conditions import unmet
+from metaraft.protocol.conditions import NO_CONDITION, unmet
 from metaraft.protocol.envelope import ObjectName, access_of
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
@@ -41,7 +42,7 @@ from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
 from metaraft.state.originals import admit_original
-from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
+from metaraft.state.references import check_copy, check_new, check_shared, write_references
 from metaraft.state.replication_backlog import as_replica, note_changed, superseded
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
@@ -69,12 +70,12 @@ from metaraft.state.versions import (
 def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     """Add a current version with data of its own."""
     place = destination(counters, space, command, command.bucket_id)
-    if isinstance(place, Failed):
+    if type(place) is Failed:
         return place
-    storage_class = named_class(counters, command.storage_class)
-    if isinstance(storage_class, Failed):
+    storage_class = named_class(counters, command.storage_class) if command.storage_class else None
+    if type(storage_class) is Failed:
         return storage_class
-    reason = _invalid_body(command.body, command.size) or _invalid_seals(command)
+    reason = _invalid_body(command)
     if reason is not None:
         return refused("BadBody", reason)
     newest = newest_version(counters, place)
@@ -83,63 +84,63 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         if not isinstance(admitted, Original):
             return admitted
         original = admitted
-    failed = unmet(command.condition, present(newest), command.key)
-    failed = failed or no_room(counters, place, newest, command.size, original)
-    failed = superseded(command.origin, newest and newest.version) or failed
-    failed = failed or against_default(place.bucket, command.encryption)
-    if failed is not None:
+    bucket, origin = place.bucket, command.origin
+    failed = (
+        (origin and superseded(origin, newest and newest.version))
+        or (command.condition != NO_CONDITION and unmet(command.condition, present(newest), command.key))
+        or no_room(counters, place, newest, command.size, original)
+        or (bucket.encryption and against_default(bucket, command.encryption))
+    )
+    if failed:
         return failed
-    changes: list[ChunkChange] | Failed = []
-    if isinstance(command.body, Parts):
-        changes = check_new(counters, space, place.bucket.scheme, command.body.parts, command.chunks)
-    if isinstance(changes, Failed):
-        return changes
-    version = Version(
-        revision=counters.revise(space),
-        created_ms=counters.state.date_ms,
-        size=command.size,
-        etag=command.etag,
-        content_type=command.content_type,
-        body=command.body,
-        headers=command.headers,
-        user_metadata=command.user_metadata,
-        checksums=command.checksums,
-        owner=command.owner,
-        null=makes_null(place.bucket),
+    if type(command.body) is Parts:
+        changes = check_new(counters, space, bucket.scheme, command.body.parts, command.chunks)
+        if type(changes) is Failed:
+            return changes
+        write_references(counters, space, changes)
+    version = Version(  # Python builds a dict for a call with more than 15 keywords
+        counters.revise(space),
+        counters.state.date_ms,
+        command.size,
+        command.etag,
+        command.content_type,
+        command.body,
+        command.headers,
+        command.user_metadata,
+        command.checksums,
+        command.owner,
+        null=makes_null(bucket),
         tags=command.tags,
         acl=command.acl,
-        lock=new_lock(counters.state, place.bucket, command.lock),
-        replicas=as_replica(command.origin),
+        lock=new_lock(counters.state, bucket, command.lock) if bucket.lock else None,
         encryption=command.encryption,
+        replicas=as_replica(origin) if origin else None,
         storage_class=storage_class,
     )
-    write_references(counters, space, changes)
     return add_version(counters, place, newest, version, original=original)
 
 
-def _invalid_body(body: Body, size: int) -> str | None:
-    match body:
-        case Inline(data):
-            return None if len(data) == size else f"the body has {len(data)} bytes, not {size}"
-        case Parts(parts):
-            for part in parts:
-                reason = invalid_part(part)
-                if reason is not None:
-                    return reason
-            total = sum(part.size for part in parts)
-            return None if total == size else f"the parts have {total} bytes, not {size}"
-        case DeleteMarker():
-            return "a delete marker is made by deleting"
-        case Assembled():
-            return "an assembled body is made by completing an upload"
-
-
-def _invalid_seals(command: PutObject) -> str | None:
-    body = command.body
-    assert isinstance(body, Inline | Parts), "the body was checked"
-    pieces = body.parts if isinstance(body, Parts) else (body,)
+def _invalid_body(command: PutObject) -> str | None:
+    body, size = command.body, command.size
+    pieces: tuple[Inline | Part, ...]
+    if type(body) is Inline:
+        pieces = (body,)
+        if len(body.data) != size:
+            return f"the body has {len(body.data)} bytes, not {size}"
+    elif type(body) is Parts:
+        pieces, total = body.parts, 0
+        for part in body.parts:
+            if (reason := invalid_part(part)) is not None:
+                return reason
+            total += part.size
+        if total != size:
+            return f"the parts have {total} bytes, not {size}"
+    elif type(body) is DeleteMarker:
+        return "a delete marker is made by deleting"
+    else:
+        return "an assembled body is made by completing an upload"
     for piece in pieces:
-        if bool(piece.seal) != (command.encryption is not None):
+        if (not piece.seal) is not (command.encryption is None):
             return "all parts of an encrypted object have a seal, and those of a plain object have none"
     return None
 
@@ -161,13 +162,13 @@ def invalid_part(part: Part) -> str | None:
 def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     """Add a current version that shares the chunks of the source version, as of this position in the log."""
     place = destination(counters, space, command)
-    if isinstance(place, Failed):
+    if type(place) is Failed:
         return place
     storage_class = named_class(counters, command.storage_class)
-    if isinstance(storage_class, Failed):
+    if type(storage_class) is Failed:
         return storage_class
     origin = source_version(counters, space, command.source_bucket, command.source_key, command.source_which)
-    if isinstance(origin, Failed):
+    if type(origin) is Failed:
         return origin
     source_bucket, found = origin
     source = found.version
@@ -239,7 +240,9 @@ def delete_object(
 ) -> ObjectDone | Failed:
     """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off.
     Without `send`, that marker is not replicated."""
-    failed = invalid_owner(command.owner) or feed_full(counters, bucket) or prefix_busy(bucket, command.key)
+    failed = invalid_owner(command.owner)
+    if bucket.feed or bucket.busy:
+        failed = failed or feed_full(counters, bucket) or prefix_busy(bucket, command.key)
     if failed is not None:
         return failed
     which = command.which
@@ -253,21 +256,21 @@ def delete_object(
             if not isinstance(admitted, Original):
                 return admitted
             original = admitted
-    failed = superseded(command.origin, newest and newest.version) or unmet(
-        command.condition, present(found), command.key
-    )
+    failed = superseded(command.origin, newest and newest.version) if command.origin else None
+    if command.condition != NO_CONDITION:
+        failed = failed or unmet(command.condition, present(found), command.key)
     if failed is not None:
         return failed
     now = counters.state.date_ms
     if isinstance(place, Place) and which is None and bucket.versioning != "off":
         return _add_marker(counters, place, newest, command, original, send=send)
-    if newest is None or found is None or isinstance(place, Failed):
+    if newest is None or found is None or type(place) is Failed:
         null = which is None or which.revision is None
         return ObjectDone(
             counters.revision(bucket.space), now, "", existed=False, null=null, versioning=bucket.versioning
         )
     revision = remove_version(counters, place, newest, found, bypass=command.bypass)
-    if isinstance(revision, Failed):
+    if type(revision) is Failed:
         return revision
     return ObjectDone(
         revision,
@@ -297,7 +300,7 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
         result = delete_object(
             counters, bucket, DeleteObject(bucket.name, one.key, one.condition, one.which, command.owner, one.bypass)
         )
-        if isinstance(result, Failed):
+        if type(result) is Failed:
             deleted.refused[number] = result
         else:
             deleted.done[number] = DeletionDone(
@@ -332,7 +335,7 @@ def _add_marker(
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
     """Replace the tags of a version. It keeps its revision."""
     found = prefix_busy(bucket, command.key) or readable_version(counters, bucket, command.key, command.which)
-    if isinstance(found, Failed):
+    if type(found) is Failed:
         return found
     failed = unmet(command.condition, present(found), command.key)
     version = msgspec.structs.replace(found.version, tags=command.tags)
@@ -343,7 +346,7 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
     """Replace the ACL of a version. It keeps its revision."""
     failed = invalid_acl(command.acl) or prefix_busy(bucket, command.key)
     found = failed or readable_version(counters, bucket, command.key, command.which)
-    if isinstance(found, Failed):
+    if type(found) is Failed:
         return found
     return _change(counters, bucket, found, msgspec.structs.replace(found.version, acl=command.acl))
 
@@ -352,7 +355,7 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
     """Replace the retention of a version. It keeps its revision."""
     failed = invalid_lock(bucket, Lock(command.retention))
     found = failed or readable_version(counters, bucket, command.key, command.which)
-    if isinstance(found, Failed):
+    if type(found) is Failed:
         return found
     old = found.version.lock or Lock()
     failed = weakening(counters.state, old.retention, command.retention, bypass=command.bypass)
@@ -363,7 +366,7 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
     """Set or lift the legal hold of a version. It keeps its revision."""
     found = invalid_lock(bucket, Lock()) or readable_version(counters, bucket, command.key, command.which)
-    if isinstance(found, Failed):
+    if type(found) is Failed:
         return found
     lock = Lock((found.version.lock or Lock()).retention, command.hold)
     return _change(counters, bucket, found, msgspec.structs.replace(found.version, lock=lock), command.sender_version)

@@ -12,7 +12,6 @@ Rules:
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import NamedTuple
 
 import msgspec
 
@@ -61,7 +60,7 @@ twice as many if it is copied from parts that do not end at chunk boundaries."""
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
-class OpenUpload(NamedTuple):
+class OpenUpload(msgspec.Struct, frozen=True):
     """An upload in progress, with its bucket and the key of its row."""
 
     bucket: Bucket
@@ -99,7 +98,7 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     if bucket.bucket_id != command.bucket_id:
         return no_such_bucket(command.bucket)
     into = _target(counters, bucket, command)
-    if isinstance(into, Failed):
+    if type(into) is Failed:
         return into
     part = command.part
     reason = invalid_part(part)
@@ -110,7 +109,7 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     if len(part.chunks) > PART_REFERENCES_MAX:
         return _too_many_references()
     changes = check_new(counters, bucket.space, bucket.scheme, (part,), command.chunks)
-    if isinstance(changes, Failed):
+    if type(changes) is Failed:
         return changes
     return _store(counters, into, command.number, command.etag, part, changes)
 
@@ -118,12 +117,12 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
 def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     """Add a part that shares the chunks of the source version, as of this position in the log."""
     origin = source_version(counters, bucket.space, command.source_bucket, command.source_key, command.source_which)
-    if isinstance(origin, Failed) and origin.code == "NoSuchBucket":
+    if type(origin) is Failed and origin.code == "NoSuchBucket":
         return origin
     into = _target(counters, bucket, command)
-    if isinstance(into, Failed):
+    if type(into) is Failed:
         return into
-    if isinstance(origin, Failed):
+    if type(origin) is Failed:
         return origin
     source = origin[1].version
     failed = source_changed(source, command.source_revision)
@@ -135,7 +134,7 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     if not 0 <= start <= stop <= source.size:
         return refused("BadBody", f"bytes {start} to {stop} are not in a version of {source.size} bytes")
     piece = _slice_body(counters, bucket, source.body, start, stop)
-    if isinstance(piece, Failed):
+    if type(piece) is Failed:
         return piece
     part = msgspec.structs.replace(piece, md5=command.md5, checksums=command.checksums)
     assert invalid_part(part) is None, "references cover all bytes of a version"
@@ -213,9 +212,10 @@ def _store(
     rows, space, upload = counters.rows, into.bucket.space, into.upload
     replaced = find_part(rows, space, upload.upload_id, number)
     more = part.size - (0 if replaced is None else replaced.size)
-    if failed := over_quota(rows, into.bucket, more, 0):
-        return failed
-    counters.charge(into.bucket, more)
+    if into.bucket.limited:
+        if failed := over_quota(rows, into.bucket, more, 0):
+            return failed
+        counters.charge(into.bucket, more)
     revision = counters.revise(space)
     write_references(counters, space, changes)
     if replaced is not None:

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
 
 import msgspec
 
@@ -32,7 +31,7 @@ _STRIPE_COST = 6
 """A stripe counts as so many of these references, so that 5 GiB of full stripes are still checked."""
 
 
-class ChunkChange(NamedTuple):
+class ChunkChange(msgspec.Struct, frozen=True):
     """A chunk row before and after the references of a command are added. A stripe's row has no `before`."""
 
     key: bytes
@@ -71,7 +70,7 @@ def check_new(
             more = _reference_stripe(counters, space, scheme, chunk, count)
         else:
             more = _reference(counters, space, scheme, chunk, count)
-        if isinstance(more, Failed):
+        if type(more) is Failed:
             return more
         changes += more
     return changes
@@ -82,7 +81,7 @@ def _reference(
 ) -> list[ChunkChange] | Failed:
     chunk_id = stored.chunk_id
     acknowledged = _acknowledged(counters, space, stored)
-    if isinstance(acknowledged, Failed):
+    if type(acknowledged) is Failed:
         return acknowledged
     if len(acknowledged) < scheme.write_quorum:
         message = f"chunk {chunk_id.hex()} is on {len(acknowledged)} registered disks; {scheme.write_quorum} are needed"
@@ -90,7 +89,7 @@ def _reference(
     if not is_durable(counters, scheme, acknowledged):
         return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
     change = _merged(counters, space, scheme_bytes(scheme), chunk_id, Chunk(stored.size, count, None, acknowledged))
-    return change if isinstance(change, Failed) else [change]
+    return change if type(change) is Failed else [change]
 
 
 def _reference_stripe(
@@ -108,7 +107,7 @@ def _reference_stripe(
     holders = []
     for fragment in stored.fragments:
         acknowledged = _acknowledged(counters, space, StoredChunk(fragment.fragment_id, fragment.size, fragment.acks))
-        if isinstance(acknowledged, Failed):
+        if type(acknowledged) is Failed:
             return acknowledged
         holders.append(acknowledged)
         added = Chunk(fragment.size, 0 if before.count else 1, None, acknowledged, stripe=chunk_id)
@@ -132,7 +131,7 @@ def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[
         if ack.seen < horizon:
             message = f"chunk {stored.chunk_id.hex()} was acknowledged at revision {ack.seen}; the horizon is {horizon}"
             return Failed("unavailable", "PutAgain", message)
-        if ack.disk_id not in acknowledged and counters.registered(ack.disk_id):
+        if ack.disk_id not in acknowledged and ack.disk_id in counters.zones.by_disk:
             acknowledged.append(ack.disk_id)
     return tuple(acknowledged)
 
@@ -300,7 +299,7 @@ def stripe_holders(counters: Counters, space: int, scheme: Coded, chunk_id: byte
 
 def registered_holders(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """The holders whose disks are in use."""
-    return tuple(disk for disk in holders if counters.registered(disk))
+    return tuple([disk for disk in holders if disk in counters.zones.by_disk])
 
 
 def is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:

@@ -199,7 +199,7 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
         return subject
     if (failed := _unfit(subject, command) or unusable_key(counters, command.encryption)) is not None:
         return failed
-    (row_key, old), queued, space = subject.found, subject.queued, bucket.space
+    row_key, old, queued, space = subject.found.row_key, subject.found.version, subject.queued, bucket.space
     if command.encryption is not None and counters.state.level >= 4:
         failed = endangered(counters.rows, counters.state, old.lock, command.encryption.key.name)
     if failed is not None:
@@ -222,7 +222,8 @@ def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
         counters.add_saving(bucket, new, 1)
     counters.rows.put(row_key, encode_row(new))
     recount(counters, old, new)
-    _trash(counters, subject, revision, *release_body(counters, space, old.body))
+    released = release_body(counters, space, old.body)
+    _trash(counters, subject, revision, released.parts, released.rows)
     set_queued(counters, bucket, row_key, queued, None)
     sums = obstructed(counters, progress_of(counters, bucket), command.epoch, "")
     put_progress(counters, bucket, replace(sums, done=sums.done + 1, done_bytes=sums.done_bytes + old.size))

@@ -13,7 +13,6 @@ Rules:
 """
 
 from collections import Counter
-from typing import NamedTuple
 
 import msgspec
 
@@ -47,7 +46,7 @@ _decode_assembly = msgspec.msgpack.Decoder(Assembly).decode
 type _Counts = Counter[tuple[bytes, bytes]]
 
 
-class Released(NamedTuple):
+class Released(msgspec.Struct, frozen=True):
     """The parts that only a deleted version referenced: `parts` from its row, or the part `rows` of an upload."""
 
     parts: tuple[Part, ...] = ()
@@ -81,8 +80,8 @@ def release_body(counters: Counters, space: int, body: Body) -> Released:
     match body:
         case Inline() | DeleteMarker():
             return Released()
-        case Parts(parts):
-            return Released(parts=parts)
+        case Parts():
+            return Released(body.parts)
         case Assembled(upload_id):
             assembly = find_assembly(counters, space, upload_id)
             assert assembly is not None, "a version has its parts"

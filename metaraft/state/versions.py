@@ -17,7 +17,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
-from typing import NamedTuple
+from typing import final
 
 import msgspec
 
@@ -26,7 +26,7 @@ from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
-from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
+from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Inline, Parts, Version, Versioning, Which
 from metaraft.protocol.new_ids import new_id
 from metaraft.protocol.originals import NULL, ORIGINALS_LEVEL, Original
 from metaraft.protocol.results import Failed, ObjectDone, refused
@@ -61,9 +61,10 @@ from metaraft.state.twins import release_twin
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
+_NOTHING = Released()
 
 
-class Place(NamedTuple):
+class Place(msgspec.Struct, frozen=True):
     """An object key in a bucket; `versions` is the prefix of its versions' row keys."""
 
     bucket: Bucket
@@ -76,7 +77,8 @@ class Place(NamedTuple):
         return null_key(self.bucket.space, self.bucket.bucket_id, self.key.encode())
 
 
-class Found(NamedTuple):
+@final
+class Found(msgspec.Struct, frozen=True):
     """A version and the key of its row."""
 
     row_key: bytes
@@ -85,7 +87,7 @@ class Found(NamedTuple):
     @property
     def is_marker(self) -> bool:
         """Whether it is a delete marker."""
-        return isinstance(self.version.body, DeleteMarker)
+        return type(self.version.body) is DeleteMarker
 
 
 # ---- finding
@@ -120,11 +122,16 @@ def destination(
     """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl, an invalid lock, an
     unusable key."""
     bucket = counters.bucket_of(space, command.bucket, bucket_id)
-    place = bucket if isinstance(bucket, Failed) else place_of(bucket, command.key)
-    if isinstance(place, Failed):
+    place = bucket if type(bucket) is Failed else place_of(bucket, command.key)
+    if type(place) is Failed:
         return place
-    failed = invalid_owner(command.owner) or invalid_acl(command.acl) or invalid_lock(place.bucket, command.lock)
-    return failed or unusable_key(counters, command.encryption) or place
+    return (
+        invalid_owner(command.owner)
+        or (command.acl and invalid_acl(command.acl))
+        or (command.lock and invalid_lock(place.bucket, command.lock))
+        or (command.encryption and unusable_key(counters, command.encryption))
+        or place
+    )
 
 
 def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | None:
@@ -203,13 +210,13 @@ def source_version(
         return bucket
     else:
         view = view_of_alias(counters.rows, space, name, (counters.state, counters.revision(space)))
-        if isinstance(view, Failed):
+        if type(view) is Failed:
             return view
         bucket, row = view.bucket, None
         if invalid_key(key, encoded := key.encode()) is None:
             row = view.current(encoded) if which is None else view.named(encoded, which)
         found = _readable(None if row is None else Found(row[0], view.version(row)), name, key, which)
-    return found if isinstance(found, Failed) else (bucket, found)
+    return found if type(found) is Failed else (bucket, found)
 
 
 def _readable(found: Found | None, bucket: str, key: str, which: Which | None) -> Found | Failed:
@@ -266,7 +273,7 @@ def no_room(
     return over_quota(counters.rows, place.bucket, *change)
 
 
-def add_version(
+def add_version(  # noqa: PLR0912 - a branch for each feature saves its call
     counters: Counters,
     place: Place,
     newest: Found | None,
@@ -284,21 +291,22 @@ def add_version(
     The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
     keeps a count above 0.
     """
-    rows = counters.rows
-    assert version.null == makes_null(place.bucket), "the bucket's versioning decides which versions are null"
+    rows, bucket = counters.rows, place.bucket
+    assert version.null == makes_null(bucket), "the bucket's versioning decides which versions are null"
     assert not version.ended, "a copy of an ended version has not ended"
     row_key = version_key(place.versions, version.revision)
     if original is not None:
-        version = _as_original(place.bucket, version, original)
+        version = _as_original(bucket, version, original)
         if (id_row := given_id_key(row_key, version)) is not None:
             rows.insert(id_row, b"")
     if not (version.null or version.stored_id) and counters.state.level >= ORIGINALS_LEVEL:
-        version = msgspec.structs.replace(version, stored_id=new_id(place.bucket, version.revision))
-    if place.bucket.history_ms:
-        note_time(counters, place.bucket, version.revision)
-    replaced = _null_version(counters, place, newest) if version.null else None
-    _keep_heads(counters, place, newest, replaced, version.revision)
-    released = Released()
+        version = msgspec.structs.replace(version, stored_id=new_id(bucket, version.revision))
+    if bucket.history_ms:
+        note_time(counters, bucket, version.revision)
+    replaced = _null_version(counters, place, newest) if newest and version.null else None
+    if bucket.snapshot or bucket.history_ms:
+        _keep_heads(counters, place, newest, replaced, version.revision)
+    released = _NOTHING
     if replaced is not None:
         assert replaced.version.lock is None or original, "with object lock, only an original makes a null version"
         released = _remove(counters, place, replaced, version.revision)
@@ -306,27 +314,32 @@ def add_version(
             rows.delete(place.null_row)
     elif not version.null and newest is not None and newest.version.null:
         rows.insert(place.null_row, encode_row(newest.version.revision))
-    version = note_added(counters, place.bucket, place.key, version, newest and newest.version, send=send)
+    if bucket.replication or (newest and newest.version.replicas):
+        version = note_added(counters, bucket, place.key, version, newest and newest.version, send=send)
     rows.insert(row_key, encode_row(version))
-    goal = goal_of(place.bucket, version)
-    if not isinstance(version.body, Assembled):
-        converted = not isinstance(version.body, Parts) or all(map(goal.has, version.body.parts))
-    if (goal.needs_new_chunks or not converted) and counters.state.level >= 2:
-        convert_version(counters, place.bucket, row_key, version.revision)
-    _add_usage(counters, place.bucket, version, 1)
-    recount(counters, None, version)
-    count_member(counters, version, 1)
-    revision = 0 if replaced is None else replaced.version.revision
-    trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
-    add_trash(counters, place.bucket.space, version.revision, trash)
-    if place.bucket.feed:
-        record_added(counters, place.bucket, place.key, version)
-    return version_added(place.bucket, version, place.bucket.versioning, existed=present(newest) is not None)
+    if type(version.body) is not Inline or bucket.encrypts_existing:
+        goal = goal_of(bucket, version)
+        if type(version.body) is not Assembled:
+            converted = type(version.body) is not Parts or all(map(goal.has, version.body.parts))
+        if (goal.needs_new_chunks or not converted) and counters.state.level >= 2:
+            convert_version(counters, bucket, row_key, version.revision)
+    _add_usage(counters, bucket, version, 1)
+    if version.encryption:
+        recount(counters, None, version)
+    if version.storage_class:
+        count_member(counters, version, 1)
+    if released.parts or released.rows or unlisted:
+        revision = 0 if replaced is None else replaced.version.revision
+        trash = Trash(bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
+        add_trash(counters, bucket.space, version.revision, trash)
+    if bucket.feed:
+        record_added(counters, bucket, place.key, version)
+    return version_added(bucket, version, bucket.versioning, existed=newest is not None and not newest.is_marker)
 
 
 def _as_original(bucket: Bucket, version: Version, original: Original) -> Version:
     null = makes_null(bucket, original)
-    etag = "" if isinstance(version.body, DeleteMarker) else original.etag or version.etag
+    etag = "" if type(version.body) is DeleteMarker else original.etag or version.etag
     return msgspec.structs.replace(
         version,
         null=null,
@@ -341,13 +354,13 @@ def _as_original(bucket: Bucket, version: Version, original: Original) -> Versio
 def remove_version(counters: Counters, place: Place, newest: Found, found: Found, *, bypass: bool) -> int | Failed:
     """Delete the version `found` permanently, and return the revision of this mutation. `newest` is the newest version
     of the key. Refused: ObjectLocked."""
-    failed = protection(counters.state, found.version.lock, bypass=bypass)
-    if failed is not None:
+    if found.version.lock and (failed := protection(counters.state, found.version.lock, bypass=bypass)):
         return failed
     rows, revision = counters.rows, counters.revise(place.bucket.space)
     if place.bucket.history_ms:
         note_time(counters, place.bucket, revision)
-    _keep_heads(counters, place, newest, found, revision)
+    if place.bucket.snapshot or place.bucket.history_ms:
+        _keep_heads(counters, place, newest, found, revision)
     released = _remove(counters, place, found, revision)
     if found.row_key != newest.row_key:
         if found.version.null:
@@ -356,10 +369,12 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
         next_newest = newest_version(counters, place)
         if next_newest is not None and next_newest.version.null:
             rows.delete(place.null_row)
-    trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
-    add_trash(counters, place.bucket.space, revision, trash)
-    record_removed(counters, place.bucket, place.key, found.version)
-    if found.row_key == newest.row_key:
+    if released.parts or released.rows:
+        trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
+        add_trash(counters, place.bucket.space, revision, trash)
+    if place.bucket.feed:
+        record_removed(counters, place.bucket, place.key, found.version)
+    if place.bucket.replication and found.row_key == newest.row_key:
         note_uncovered(counters, place.bucket, place.key, found.version)
     return revision
 
@@ -371,7 +386,7 @@ def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: 
     other version is newer.
     """
     bucket, rows = place.bucket, counters.rows
-    if bucket.versioning == "off" or not (bucket.snapshot or bucket.history_ms):
+    if bucket.versioning == "off":
         return
     ends_older_null = ending is not None and ending.version.null and ending != newest
     stop = versions_stop(place.versions) if newest is None else newest.row_key
@@ -384,30 +399,36 @@ def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: 
 def _remove(counters: Counters, place: Place, found: Found, revision: int) -> Released:
     """Delete a version's row and its usage in the mutation `revision`. Returns what must go to the trash."""
     counters.rows.delete(found.row_key)
-    note_removed(counters, place.bucket, place.key, found.version)
+    if place.bucket.replication:
+        note_removed(counters, place.bucket, place.key, found.version)
     _add_usage(counters, place.bucket, found.version, -1)
     if not is_covered(place.bucket, found.version.revision):
         return release_version(counters, place.bucket, found)
     keep_version(counters, place.bucket, found.row_key, found.version, revision)
-    return Released()
+    return _NOTHING
 
 
 def release_version(counters: Counters, bucket: Bucket, found: Found) -> Released:
     """Release what a version holds, whose VERSION row or PAST row has been deleted for good. Its references are removed
     later, from the trash."""
-    recount(counters, found.version, None)
-    release_twin(counters, bucket, found.version)
-    if (id_row := given_id_key(found.row_key, found.version)) is not None:
+    version = found.version
+    if version.encryption:
+        recount(counters, version, None)
+    release_twin(counters, bucket, version)
+    if version.stored_id and (id_row := given_id_key(found.row_key, version)) is not None:
         counters.rows.delete(id_row)
-    count_member(counters, found.version, -1)
-    parts, rows = release_body(counters, bucket.space, found.version.body)
-    return Released(parts, rows + unqueue(counters, bucket, found.row_key))
+    if version.storage_class:
+        count_member(counters, version, -1)
+    released = release_body(counters, bucket.space, version.body)
+    drafts = unqueue(counters, bucket, found.row_key)
+    return Released(released.parts, released.rows + drafts) if drafts else released
 
 
 def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
-    if not isinstance(version.body, DeleteMarker):
+    if type(version.body) is not DeleteMarker:
         counters.add_usage(bucket, version.owner, sign * version.size, sign)
-        counters.add_saving(bucket, version, sign)
+        if type(version.body) is not Inline:
+            counters.add_saving(bucket, version, sign)
 
 
 def object_done(version: Version, versioning: Versioning, *, existed: bool) -> ObjectDone:
@@ -419,7 +440,7 @@ def object_done(version: Version, versioning: Versioning, *, existed: bool) -> O
         existed=existed,
         null=version.null,
         stored_id=version.stored_id,
-        delete_marker=isinstance(version.body, DeleteMarker),
+        delete_marker=type(version.body) is DeleteMarker,
         size=version.size,
         checksums=version.checksums,
         versioning=versioning,

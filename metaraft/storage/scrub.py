@@ -57,7 +57,7 @@ class Tally:
     def changed(self, changes: Sequence[Change]) -> None:
         if self._meanwhile is not None:
             self._meanwhile += changes
-        else:
+        elif self.place:
             self._sum += sum(by for key, by in changes if key < self.place)
 
     def end_piece(self, place: bytes, rows: int, total: int) -> None:

@@ -60,7 +60,7 @@ def _(*_: Any) -> None:
 
 
 def _release_no_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
-    return original(counters, bucket, found._replace(version=replace(found.version, body=Inline(b""))))
+    return original(counters, bucket, replace(found, version=replace(found.version, body=Inline(b""))))
 
 
 @_snapshot_mutant("keeps no references", versions, "_remove", _EXACT, (trimming, "release_version", _release_no_body))

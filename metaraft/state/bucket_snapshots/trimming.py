@@ -91,7 +91,7 @@ def _drop(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[in
     rows.delete(ended_key(bucket, version.ended))
     count_preserved(counters, bucket, version, span_of(snapshots, version.revision, version.ended), -1)
     released = release_version(counters, bucket, Found(row_key, version))
-    trash = Trash(bucket.bucket_id, object_key_of(row_key), version.revision, *released)
+    trash = Trash(bucket.bucket_id, object_key_of(row_key), version.revision, released.parts, released.rows)
     add_trash(counters, bucket.space, counters.revise(bucket.space), trash)
 
 
