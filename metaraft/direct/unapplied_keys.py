@@ -10,16 +10,11 @@ from functools import reduce
 from itertools import takewhile
 from operator import or_
 
-import msgspec
-
 from metaraft.direct.notices import ALL_KEYS, key_bit
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import DecodedBatch
 
 KEPT_MAX = 256
 """Applied entries whose keys are kept (chosen: a follower's database lags by some 0.1 s)."""
-
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
-_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 class UnappliedKeys:
@@ -31,12 +26,15 @@ class UnappliedKeys:
         self._kept: deque[tuple[int, int]] = deque()
         self._forgotten = 0
 
-    def note_proposed(self, index: int, batch: bytes) -> None:
-        """Add the keys of the encoded batch at this index. It may replace a batch of an earlier term."""
+    def note_proposed(self, index: int, batch: DecodedBatch) -> None:
+        """Add the keys of the batch at this index. It may replace a batch of an earlier term."""
         keys = 0
-        for raw in _decode_batch(batch).envelopes:
-            changed = _decode_envelope(raw).command.changed_keys
-            keys |= ALL_KEYS if changed is None else reduce(or_, map(key_bit, changed), 0)
+        for envelope in batch.envelopes:
+            if (changed := envelope.command.changed_keys) is None:
+                keys = ALL_KEYS
+                break
+            for key in changed:
+                keys |= key_bit(key)
         self._by_index[index] = keys
         self.keys |= keys
 

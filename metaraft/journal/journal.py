@@ -19,9 +19,10 @@ Source: Ongaro, 'Consensus: Bridging Theory and Practice', 3.8 and 5.1; 'Can App
 import errno
 import threading
 from bisect import bisect_right
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn, Self
+
+import msgspec
 
 from cluster.disk import Disk, ReadingDisk, write_all
 from cluster.errors import Refused
@@ -67,8 +68,7 @@ class JournalFailed(OSError):
     """A disk operation failed: pending changes may or may not be durable, and nothing more can be written."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Batch:
+class _Batch(msgspec.Struct, frozen=True):
     """What one sync writes: `pieces` at `position` of `segment`, and then its successor if the segment is full."""
 
     segment: Segment
@@ -150,6 +150,7 @@ class Journal:
         self._directory = directory
         self._owner = owner
         self._limits = limits
+        self._piece_bytes = min(ALLOCATE_BYTES, limits.journal_segment_bytes)
         self._lock = lock
         self._state = threading.Lock()
         self._io = threading.Lock()
@@ -530,10 +531,6 @@ class Journal:
         with self._state:  # not while an entry is read through it
             segment.fd = None
         disk.close(fd)
-
-    @property
-    def _piece_bytes(self) -> int:
-        return min(ALLOCATE_BYTES, self._limits.journal_segment_bytes)
 
     def _check(self) -> None:
         if self._failed is not None:

@@ -14,7 +14,8 @@ Rules:
 """
 
 from collections.abc import Iterable
-from typing import NamedTuple
+
+import msgspec
 
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.messages import AppendEntries, Message
@@ -23,7 +24,7 @@ SMALL_BYTES_MAX = 4096
 """Size of an append that may hold only the first entry of a leader and a membership change."""
 
 
-class Preallocation(NamedTuple):
+class Preallocation(msgspec.Struct, frozen=True):
     """Preallocated bytes `left`; space is allocated by the `piece`."""
 
     left: int
@@ -52,9 +53,9 @@ def can_preallocate(free: int, size: int) -> bool:
 
 def journal_bytes(message: Message) -> int:
     """Bytes that a message adds to the journal, not counting votes."""
-    if not isinstance(message, AppendEntries) or not message.entries:
+    if type(message) is not AppendEntries or not message.entries:
         return 0
-    return sum(RECORD_BYTES + len(data) for _, data in message.entries)
+    return sum([RECORD_BYTES + len(data) for _, data in message.entries])
 
 
 def accepted_when_full(

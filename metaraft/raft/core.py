@@ -10,7 +10,7 @@ Rules:
 * No I/O, no clock and no random source of its own: the same seed and steps give the same result.
 * All of a step is synced before the next one starts (checked). So all that a leader counts for itself is on its disk,
   and no response promises what a power failure could undo. Followers may sync an entry before the leader does; the
-  leader counts its own copy from its next step on (Ongaro's dissertation, 10.2.1).
+  leader counts its own copy from its next step on, or from `commit_synced` (Ongaro's dissertation, 10.2.1).
 * `next_wakeup` is the time of the next step if no message arrives. Nothing is polled.
 * The core reports a commit index. Committed entries are read from the journal.
 * `BrokenInvariant` from any call: the process must end. `LostEntries`: it must not be started again either.
@@ -37,7 +37,7 @@ from metaraft.raft.membership import (
     refusal,
     transfer_refusal,
 )
-from metaraft.raft.messages import Message, SlowSync
+from metaraft.raft.messages import AppendResponse, Message, SlowSync
 from metaraft.raft.pysyncobj_adapter import clock
 from metaraft.raft.read_index import ReadRound, ReadRounds
 
@@ -136,25 +136,50 @@ class Core:
     @property
     def status(self) -> CoreStatus:
         member, log = self._member, self._log
-        leads = member.state == LEADER
+        state, commit, last_index = member.state, member.commit, log.last_index
         match: dict[int, int] = {}
         needs_snapshot: tuple[int, ...] = ()
-        if leads:
-            match = {slot: peer.match for slot, peer in member.peers.items()}
-            needs_snapshot = tuple(slot for slot, peer in member.peers.items() if peer.needs_snapshot(log))
-            self._safe_cut = max(self._safe_cut, min(member.commit, *match.values(), log.last_index))
+        safe_cut = 0
+        if state == LEADER:
+            for slot, peer in member.peers.items():
+                match[slot] = peer.match
+                if peer.next <= last_index and peer.needs_snapshot(log):
+                    needs_snapshot += (slot,)
+            safe_cut = self._safe_cut = max(self._safe_cut, min(commit, last_index, *match.values()))
         return CoreStatus(
-            state=_STATES[member.state],
-            term=member.term,
-            leader=member.leader,
-            commit=member.commit,
-            last_index=log.last_index,
-            match=match,
-            safe_cut=self._safe_cut if leads else 0,
-            needs_snapshot=needs_snapshot,
-            membership=member.membership,
-            transfer=member.transfer,
-            may_read=leads and member.may_read,
+            _STATES[state],
+            member.term,
+            member.leader,
+            commit,
+            last_index,
+            match,
+            safe_cut,
+            needs_snapshot,
+            member.history.current,
+            member.transfer,
+            state == LEADER and member.may_read,
+        )
+
+    def commit_synced(self) -> int:
+        """After its sync a leader may count its own entries. Returns the commit index. The only voter saves a step."""
+        if self._log.dirty:
+            raise BrokenInvariant("a leader counts entries that it has not synced")
+        self._member.advance_commit()
+        return self._member.commit
+
+    def can_wait(self, slot: int, message: Message) -> bool:
+        """Whether a message needs no step of its own: it only acknowledges entries that other members have committed
+        already. Raft takes the wait for a delay of the network, and the next heartbeat ends it."""
+        member = self._member
+        return (
+            type(message) is AppendResponse
+            and message.accepted
+            and (peer := member.peers.get(slot)) is not None
+            and peer.match < message.index <= member.commit
+            and peer.next > self._log.last_index
+            and message.term == member.term
+            and self._reads.open is None
+            and member.transfer is None
         )
 
     def peer_connected(self, slot: int) -> None:
@@ -248,29 +273,22 @@ class Core:
         accepts = leads and member.transfer is None
         proposed = [member.propose(data) if accepts else None for data in proposals]
         changed = member.change(change) if accepts and change and self.refusal(change, now) is None else None
-        if led and (not leads or member.term != term):
+        keeps_term = member.term == term
+        if led and not (leads and keeps_term):
             self._reads.abort()
         read_round = self._reads.join() if leads and reads else None
         confirmed: list[ReadRound] = []
         messages, member.outbox.messages = member.outbox.messages, []
         if leads:
-            if member.term == term:
-                member.send_appends(for_reads=self._advance_reads(confirmed))
+            has_reads = self._reads.waiting is not None or self._reads.open is not None
+            if keeps_term:
+                member.send_appends(for_reads=has_reads and self._advance_reads(confirmed))
             elif member.majority > 1:  # the only voter elects itself in one step, and sends appends from the next on
                 raise BrokenInvariant(f"slot {member.slot} leads term {member.term}, which no disk has yet")
-            if member.majority == 1:
+            if has_reads and member.majority == 1:
                 self._advance_reads(confirmed)
         appends, member.outbox.messages = member.outbox.messages, []
-        return Ready(
-            appends=appends,
-            messages=messages,
-            sync=self._log.dirty,
-            proposed=proposed,
-            read_round=read_round,
-            reads_confirmed=confirmed,
-            status=self.status,
-            changed=changed,
-        )
+        return Ready(appends, messages, self._log.dirty, proposed, read_round, confirmed, self.status, changed)
 
     def _advance_reads(self, confirmed: list[ReadRound]) -> bool:
         """Confirm the open round if a majority has responded; start the next one if there is one. True: one was

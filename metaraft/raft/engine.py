@@ -57,7 +57,7 @@ class Member(Elector):
     @property
     def may_read(self) -> bool:
         """Whether this leader has committed an entry of its own term, and so knows all earlier commits."""
-        return self.state == LEADER and self.commit >= self._noop_index
+        return self._SyncObj__raftState == LEADER and self._SyncObj__raftCommitIndex >= self._noop_index
 
     def confirmed_since(self, sequence: int) -> bool:
         """Whether a majority, this leader included, has responded to appends numbered above `sequence`."""
@@ -111,9 +111,11 @@ class Member(Elector):
     def tick(self) -> None:
         """Timers, campaign, commit index, and step-down."""
         if self.state == LEADER:
-            self._advance_commit()
+            self.advance_commit()
             if clock.now >= self._transfer_until:
                 self.transfer = None
+            if clock.now < self._SyncObj__newAppendEntriesTime:
+                return  # the library's tick is slow, and its step-down can wait for the next heartbeat
         else:
             self._maybe_begin_pre_vote()
         led = self.state == LEADER
@@ -163,15 +165,16 @@ class Member(Elector):
         to_all = self.heartbeat_due or (for_reads and not self._choose_majority())
         self.heartbeat_due = False
         batches: dict[int, tuple[tuple[tuple[int, bytes], ...], int]] = {}
+        last_index = self.log.last_index
         for peer in self.peers.values():
             if not peer.connected:
                 continue
-            prev = self.log.last_index if peer.needs_snapshot(self.log) else peer.next - 1
-            if prev < self.log.last_index and peer.can_send():
+            prev = last_index if peer.next <= last_index and peer.needs_snapshot(self.log) else peer.next - 1
+            if prev < last_index and peer.can_send():
                 # one per step, so that a lagging follower does not delay the others; its response brings the next
                 if prev not in batches:
-                    entries = self.log.entries(prev + 1, self.log.last_index + 1, self._limits.append_bytes_max)
-                    batches[prev] = tuple((e.term, e.data) for e in entries), sum(len(e.data) for e in entries)
+                    entries = self.log.entries(prev + 1, last_index + 1, self._limits.append_bytes_max)
+                    batches[prev] = tuple([(e.term, e.data) for e in entries]), sum([len(e.data) for e in entries])
                 self._append(peer, prev, *batches[prev])
             elif to_all or peer.send_now:
                 self._append(peer, prev, (), 0)
@@ -288,15 +291,17 @@ class Member(Elector):
 
     # ---- leading
 
-    def _advance_commit(self) -> None:
+    def advance_commit(self) -> None:
         """Commit what a majority has, if it is of this term: below the no-op nothing is committed by counting (figure
         8). The leader counts with its last index, since a step starts with the whole log synced. The library's own rule
         has no effect, because its match indexes are never updated."""
-        if self.commit == self.log.last_index:
+        commit, last_index = self.commit, self.log.last_index
+        if commit == last_index:
             return
-        matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
-        index = matches[self.majority - 1] if len(matches) >= self.majority else 0
-        if index >= self._noop_index and index > self.commit:
+        matches = [last_index] + [peer.match for peer in self._voters.values()]
+        matches.sort()
+        index = matches[-self.majority] if len(matches) >= self.majority else 0
+        if index >= self._noop_index and index > commit:
             self._SyncObj__raftCommitIndex = index
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802

@@ -206,6 +206,8 @@ class MembershipHistory:
 
     def committed(self, commit: int) -> Membership:
         """The newest membership that no truncation can undo."""
+        if (newest := self._history[-1][1]).index <= commit:
+            return newest
         return next(assignments for _, assignments in reversed(self._history) if assignments.index <= commit)
 
     def appended(self, index: int, term: int, data: bytes) -> None:

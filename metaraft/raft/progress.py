@@ -104,8 +104,12 @@ class Peer:
 
     def answered(self, answer: AppendResponse, log: Log, now: float) -> bool:
         """Process a response of this term. False: it matches no open append, and changed nothing."""
-        sent = next((sent for sent in self._open if sent.sequence == answer.sequence), None)
-        if sent is None or (answer.accepted and answer.index != sent.last):
+        for sent in self._open:
+            if sent.sequence == answer.sequence:
+                break
+        else:
+            return False
+        if answer.accepted and answer.index != sent.last:
             return False
         while self._open and self._open[0].sequence <= answer.sequence:
             self._close()

@@ -217,7 +217,7 @@ class Member:
             send=self._send,
             limits=config.limits,
             timings=config.timings,
-            is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
+            is_sending=lambda: True in [channel.is_sending for channel in self._channels.values()],
             wall_ms=wall_ms,
             on_membership=self._membership_sync.redial,
             publish=self._direct.publish,
@@ -506,11 +506,12 @@ class Member:
         elif refusal := self._reports.refusal_of_all or self._stall(HUNG_S) or self._reserve.refusal(request.body):
             reply.error(refusal)
         else:
+            now = trio.current_time()
             ready_loop.commits.add(
                 request.body,
-                self._slowdown.timed(reply),
+                self._slowdown.timed(reply, now),
                 deadline=request.deadline,
-                state_time_ms=ready_loop.state_time_ms(),
+                state_time_ms=ready_loop.clock.extrapolate(now),
                 level=self.store.level,
                 level_max=self._reports.level_max if self._callers.operates(request.peer) else None,
                 refusal=self._reports.refusal,

@@ -51,6 +51,11 @@ class MembershipChanges:
         return self._transfer is not None
 
     @property
+    def has_requests(self) -> bool:
+        """Whether a step must call `due` and `proposed`."""
+        return self._pending is not None or self._transfer is not None
+
+    @property
     def in_log(self) -> bool:
         """Whether a requested change is in the log and not executed."""
         return self._place is not None

@@ -13,16 +13,17 @@
 
 from collections import deque
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.clock import Reading
+from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import SetBackupSchedule
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Resume
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.storage.applier import Executed
@@ -37,6 +38,8 @@ BATCH_BYTES_MIN = 64
 NESTED_BYTES_MIN = 4096
 """A shorter command cannot be nested too deep: a level takes a byte, and decoding allows some ten thousand."""
 
+_FOR_OPERATORS = frozenset({RaiseLevel, ConfirmClock, Resume, SetBackupSchedule})
+
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
@@ -50,9 +53,9 @@ class Reply(Protocol):
         """Refuse."""
 
 
-class _InFlight(NamedTuple):
+class _InFlight(msgspec.Struct, frozen=True):
     term: int
-    state_time_ms: int
+    batch: DecodedBatch
     replies: Sequence[Reply]
 
 
@@ -68,8 +71,8 @@ class ProposalQueue:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._waiting: deque[tuple[bytes, float, Reply]] = deque()
-        self._taken: list[tuple[int, list[Reply]]] = []
+        self._waiting: deque[tuple[bytes, Envelope, float, Reply]] = deque()
+        self._taken: list[tuple[DecodedBatch, list[Reply]]] = []
         self._in_flight: dict[int, _InFlight] = {}
         self.pending = 0
         """Unanswered commands."""
@@ -105,15 +108,15 @@ class ProposalQueue:
     ) -> bool:
         """Accept a command, or refuse it at once (False). `level` is the replicated one. `level_max` is the highest
         that all members know (None: this client may not raise it). `refusal`: why growing commands are refused."""
-        error = self._invalid(body, state_time_ms, level, level_max, refusal)
-        if error is not None:
-            reply.error(error)
+        envelope = self._checked(body, state_time_ms, level, level_max, refusal)
+        if not isinstance(envelope, Envelope):
+            reply.error(envelope)
             return False
         if len(body) > NESTED_BYTES_MIN:
-            body = encode(_decode_envelope(body))
+            body = encode(envelope)
         self.pending += 1
         self._waiting_bytes += len(body)
-        self._waiting.append((body, deadline, reply))
+        self._waiting.append((body, envelope, deadline, reply))
         return True
 
     def take(self, state_time_ms: int, now: float, entries_max: int, reading: Reading | None = None) -> list[bytes]:
@@ -122,14 +125,15 @@ class ProposalQueue:
         assert not self._taken, "batches were taken and never noted as proposed"
         batches: list[bytes] = []
         while self._waiting and len(batches) < entries_max:
-            envelopes: list[msgspec.Raw] = []
+            bodies: list[msgspec.Raw] = []
+            envelopes: list[Envelope] = []
             replies: list[Reply] = []
             left = self._limits.entry_bytes_max - BATCH_BYTES_MIN
             count_max = SHORT_COMMANDS_MAX if self.short else self._limits.proposals_pending_max
             while self._waiting and (not envelopes or len(self._waiting[0][0]) <= left):
                 if len(envelopes) == count_max:
                     break
-                body, deadline, reply = self._waiting.popleft()
+                body, envelope, deadline, reply = self._waiting.popleft()
                 if deadline <= now:
                     self.pending -= 1
                     self._waiting_bytes -= len(body)
@@ -137,24 +141,33 @@ class ProposalQueue:
                     continue
                 left -= len(body)
                 self._waiting_bytes -= len(body)
-                envelopes.append(msgspec.Raw(body))
+                bodies.append(msgspec.Raw(body))
+                envelopes.append(envelope)
                 replies.append(reply)
             if envelopes:
-                batches.append(encode(Batch(state_time_ms, tuple(envelopes), None if batches else reading)))
-                self._taken.append((state_time_ms, replies))
+                batches.append(encode(Batch(state_time_ms, tuple(bodies), reading)))
+                self._taken.append(
+                    (DecodedBatch(state_time_ms, envelopes, reading, has_checked_versions=True), replies)
+                )
+                reading = None
         return batches
 
     def proposed(self, places: Sequence[tuple[int, int] | None], leader: int | None) -> None:
         """The place of each taken batch in the log as (index, term); None: not leader, it was not logged."""
         assert len(places) == len(self._taken), "each batch is either in the log or refused"
-        for place, (state_time_ms, replies) in zip(places, self._taken, strict=True):
+        for place, (batch, replies) in zip(places, self._taken, strict=True):
             if place is None:
                 self._fail(replies, not_leader(leader))
             else:
                 index, term = place
                 assert index not in self._in_flight, "an index is proposed once while it leads"
-                self._in_flight[index] = _InFlight(term, state_time_ms, replies)
+                self._in_flight[index] = _InFlight(term, batch, replies)
         self._taken = []
+
+    def batch_at(self, index: int, term: int) -> DecodedBatch | None:
+        """The batch at a place in the log, if it was proposed here and is not answered. Any thread may call this."""
+        flight = self._in_flight.get(index)
+        return flight.batch if flight is not None and flight.term == term else None
 
     def is_awaited(self, index: int) -> bool:
         """Whether clients wait for an entry up to `index`."""
@@ -172,11 +185,11 @@ class ProposalQueue:
         assert len(done.results) == len(flight.replies), "apply gives one result per envelope"
         self.pending -= len(flight.replies)
         for reply, result in zip(flight.replies, done.results, strict=True):
-            reply.ok(encode(CommitResponse(flight.state_time_ms, msgspec.Raw(result))))
+            reply.ok(encode(CommitResponse(flight.batch.state_time_ms, msgspec.Raw(result))))
 
     def refuse_waiting(self, error: TrilithError) -> None:
         """Refuse all commands that are not in the log yet."""
-        waiting = [reply for _, _, reply in self._waiting]
+        waiting = [reply for *_, reply in self._waiting]
         self._waiting.clear()
         self._waiting_bytes = 0
         self._fail(waiting, error)
@@ -193,9 +206,9 @@ class ProposalQueue:
         for reply in replies:
             reply.error(error)
 
-    def _invalid(
+    def _checked(
         self, body: bytes, state_time_ms: int, level: int, level_max: int | None, refusal: Unavailable | None
-    ) -> TrilithError | None:
+    ) -> Envelope | TrilithError:
         limits = self._limits
         if self.pending >= limits.proposals_pending_max:
             return overloaded("proposals_pending_max", limits.proposals_pending_max)
@@ -219,17 +232,21 @@ class ProposalQueue:
             return Refused("BadCommand", f"an idempotency key has 16 bytes, not {len(envelope.key)}")
         if envelope.not_after_ms > state_time_ms + NOT_AFTER_AHEAD_MS_MAX:
             return Refused("BadCommand", f"not_after is more than {NOT_AFTER_AHEAD_MS_MAX} ms ahead of state time")
-        if isinstance(envelope.command, RaiseLevel | ConfirmClock | Resume | SetBackupSchedule) and level_max is None:
-            message = "only an operator may raise the level, confirm the clock, resume a cluster or schedule backups"
-            return Refused("NotAnOperator", message)
-        if isinstance(envelope.command, Resume) and max(level, level_max or 0) < 4:
-            return Refused("UnknownLevel", "some member runs a release that cannot resume, or not all members report")
-        if isinstance(envelope.command, RaiseLevel) and envelope.command.level > max(level, level_max or 0):
-            message = f"level {envelope.command.level} is unknown to some member, or not all members report"
-            return Refused("UnknownLevel", message)
-        if refusal is not None and envelope.command.grows:
-            return refusal
-        return None
+        command = envelope.command
+        if type(command) in _FOR_OPERATORS and (refused := _operator_refusal(command, level, level_max)):
+            return refused
+        return refusal if refusal is not None and command.grows else envelope
+
+
+def _operator_refusal(command: AnyCommand, level: int, level_max: int | None) -> Refused | None:
+    if level_max is None:
+        message = "only an operator may raise the level, confirm the clock, resume a cluster or schedule backups"
+        return Refused("NotAnOperator", message)
+    if isinstance(command, Resume) and max(level, level_max) < 4:
+        return Refused("UnknownLevel", "some member runs a release that cannot resume, or not all members report")
+    if isinstance(command, RaiseLevel) and command.level > max(level, level_max):
+        return Refused("UnknownLevel", f"level {command.level} is unknown to some member, or not all members report")
+    return None
 
 
 def overloaded(limit: str, value: int) -> Unavailable:

@@ -144,6 +144,7 @@ class ReadyLoop:
             may_block=self._may_block,
             begin=lambda: database.begin_in_thread() if self._is_only_voter else None,
             on_full=self._on_database_stuck,
+            proposed=self.commits.batch_at,
         )
         self._is_only_voter = core.status.membership.majority == 1
         self._thread = DriveThread()
@@ -162,6 +163,7 @@ class ReadyLoop:
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
+        self._is_inbox_urgent = False
         self._unfinished: Ready | Exception | None = None  # of a step in another task
         self._marked_at = 0.0  # when the journal is to be marked; infinity when it is
         self._answered = trio.Event()
@@ -178,7 +180,8 @@ class ReadyLoop:
 
     @property
     def leads(self) -> bool:
-        return self._logic.leads and self._heard_term <= self._logic.status.term
+        status = self._logic.status
+        return status.state == "leader" and self._heard_term <= status.term
 
     def state_time_ms(self) -> int:
         return self._logic.state_time_ms(trio.current_time(), self._wall_ms())
@@ -198,7 +201,7 @@ class ReadyLoop:
     @property
     def stalled_s(self) -> float:
         """How long a running write of this member has waited for the drive; 0 if none is slow."""
-        return max(self._watch.waited_s(stops_steps=True), self._watch.waited_s(stops_steps=False))
+        return self._watch.waited_s()
 
     def _remember_slow_sync(self, waited_s: float) -> None:
         if self.slow_sync_s / 2 <= waited_s <= HUNG_S:
@@ -261,6 +264,7 @@ class ReadyLoop:
             elif waited_s > HUNG_S:
                 return  # as if the network had lost it; the drive may hang for days
         self._inbox.append((slot, incarnation, message))
+        self._is_inbox_urgent = self._is_inbox_urgent or not self._core.can_wait(slot, message)
 
     def peer_changed(self, slot: int, connected: bool) -> None:
         """The connection to a member was established or lost."""
@@ -276,18 +280,16 @@ class ReadyLoop:
 
         Must not be called from within a step, such as by `send`.
         """
-        if not (self._inbox or self.reads.waiting or self._logic.can_propose):
+        if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.waiting):
             return
         try:
-            while self._wake.sleeps and self._has_space(self._needed(self._inbox)):
-                inbox, self._inbox = self._inbox, []
+            if self._wake.sleeps and self._has_space(self._needed(self._inbox)):
+                inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
                 ready = self._begin_step(inbox)
-                if not self._finish_step_nowait(ready):
-                    self._unfinished = ready
-                    break
-                if not (ready.sync and self._is_only_voter):  # whose next step commits what it has synced
+                if self._finish_step_nowait(ready):
                     self._wake.ring_at(self._next_wakeup())
                     return
+                self._unfinished = ready
             self._confirm_reads_alone()
         except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
             self._unfinished = error
@@ -370,13 +372,13 @@ class ReadyLoop:
             await self._finish_step(unfinished)
             if rings == 1:  # nothing else has happened, so another step would be empty
                 return
-        inbox, self._inbox = self._inbox, []
+        inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
         await self._finish_step(self._begin_step(await self._with_space(inbox)))
         await self._tend_journal()
 
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
         """All of a step that comes before its sync."""
-        before = self.status
+        before = self._logic.status
         self._core.set_idle(is_idle() and not self.commits.pending)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish()
@@ -407,8 +409,12 @@ class ReadyLoop:
         assert not (ready.sync and self._journal.dirty), "votes and responses wait for the sync"
         for slot, message in ready.messages:
             self._send(slot, message)
-        self.applier.commit_to(ready.status.commit)
-        self._answer_ready_reads()
+        if self._is_only_voter and ready.proposed and ready.status.may_read:
+            self._logic.commit_alone()
+            self._publish()
+        self.applier.commit_to(self._logic.status.commit)
+        if self.reads.confirmed_waiting:
+            self._answer_ready_reads()
 
     async def _with_space(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
         """The messages that there is space for. If there is too little for all, waiting commands are refused."""
@@ -474,13 +480,13 @@ class ReadyLoop:
     # ---- executed and applied
 
     def _publish(self) -> None:
-        self._publish_to(self.status, self.applier.applied, self._logic.unapplied.keys)
+        self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys)
 
     def _on_executed(self, done: Iterable[Executed]) -> None:
         self._logic.executed(done)
         if not self.commits.pending:
             self._answered.set()
-        if self.commits.waiting:
+        if self._logic.can_propose:
             self._wake.ring()
 
     def _on_applied(self) -> None:

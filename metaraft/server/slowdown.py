@@ -1,7 +1,6 @@
 """The leader times its commits, and slows snapshots down while commits take longer than they did before."""
 
-from typing import NamedTuple
-
+import msgspec
 import trio
 
 from cluster.errors import TrilithError
@@ -18,7 +17,7 @@ _SAMPLE_S = 0.02  # between two commits that are timed
 _USUAL_ROUNDS = 16
 
 
-class _Timed(NamedTuple):
+class _Timed(msgspec.Struct, frozen=True):
     reply: Reply
     began: float
     durations: list[float]
@@ -40,9 +39,9 @@ class Slowdown:
         self._durations: list[float] = []
         self._sample_at = 0.0
 
-    def timed(self, reply: Reply) -> Reply:
+    def timed(self, reply: Reply, now: float) -> Reply:
         """The reply to use for a command that has just arrived."""
-        if (now := trio.current_time()) < self._sample_at:
+        if now < self._sample_at:
             return reply
         self._sample_at = now + _SAMPLE_S
         return _Timed(reply, now, self._durations)

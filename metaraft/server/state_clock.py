@@ -73,11 +73,16 @@ class StateClock:
 
     def stamp(self, now: float, wall_ms: int) -> int:
         """The leader's state time now, in milliseconds; never less than before."""
-        elapsed_us = self._elapsed_us(now)
+        before, self._now = self._now, self._awake(now)
+        elapsed_us = max(0, round((self._now - before) * 1e6))
         at_us = self._at_us + elapsed_us
         behind_us = wall_ms * 1000 - at_us
-        self._set(at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), now)
+        self._at_us, self._known = at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), True
         return self._at_us // 1000
+
+    def extrapolate(self, now: float) -> int:
+        """The last stamp plus the time since, as a client computes state time. Cheaper than a new stamp."""
+        return self._at_us // 1000 + int((now + self._slept - self._now) * 1000)
 
     def estimate(self, now: float) -> int:
         """A follower's estimate of state time, in milliseconds; 0 before the first message of a leader."""

@@ -95,8 +95,10 @@ class MemberLogic:
     @property
     def can_propose(self) -> bool:
         """Whether commands wait, and the next step would propose some."""
+        if not (waiting := self.commits.waiting):
+            return False
         in_flight = self.commits.entries_in_flight
-        enough = self.commits.waiting >= (self._second_batch_min if in_flight else 1)
+        enough = waiting >= (self._second_batch_min if in_flight else 1)
         return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.moving
 
     def state_time_ms(self, now: float, wall_ms: int) -> int:
@@ -104,28 +106,40 @@ class MemberLogic:
 
     def step(self, inbox: Sequence[tuple[int, str, Message]], now: float, wall_ms: int) -> Ready:
         """Step the core with the received messages and what waits, and act on its decisions."""
-        proposals = self._proposals(now, wall_ms)
-        reads, change = int(self.reads.waiting), self.changes.due(now)
+        proposals = self._proposals(now, wall_ms) if self.can_propose else ()
+        reads, is_changing = self.reads.waiting, self.changes.has_requests
+        change = self.changes.due(now) if is_changing else None
         ready = self._core.step(inbox=inbox, proposals=proposals, reads=reads, now=now, change=change)
         before, self.status = self.status, ready.status
-        if ready.sync and any(type(message) is AppendEntries and message.entries for _, _, message in inbox):
-            self.clock.note_entries(now)
-        self._change_role(before, now, wall_ms)
-        self.commits.proposed(ready.proposed, self.status.leader)
-        for index, _ in filter(None, ready.proposed):
-            self.unapplied.note_proposed(index, self._journal.entry(index).data)
-        self.changes.proposed(change, ready.changed, self.status)
-        for place in (*ready.proposed, ready.changed):
-            if place is not None:
-                self._hurry(place[0])
+        for _, _, message in inbox if ready.sync else ():
+            if type(message) is AppendEntries and message.entries:
+                self.clock.note_entries(now)
+        if before.term != self.status.term or before.state != self.status.state:
+            self._change_role(before, now, wall_ms)
+        if proposals:
+            self.commits.proposed(ready.proposed, self.status.leader)
+            for place in ready.proposed:
+                if place is not None:
+                    batch = self.commits.batch_at(*place)
+                    assert batch is not None, "a proposed batch is in flight"
+                    self.unapplied.note_proposed(place[0], batch)
+                    self._hurry(place[0])
+        if is_changing:
+            self.changes.proposed(change, ready.changed, self.status)
+            if ready.changed is not None:
+                self._hurry(ready.changed[0])
         if ready.read_round is not None:
             self.reads.round_started(ready.read_round)
-        elif self.reads.waiting:
+        elif reads and self.reads.waiting:
             self.reads.lost(self.status.leader)
         for confirmed in ready.reads_confirmed:
             self.reads.confirmed(confirmed.round, confirmed.index)
             self._hurry(confirmed.index)
         return ready
+
+    def commit_alone(self) -> None:
+        """As the only voter, commit the commands of the last step, whose sync has ended."""
+        self.status = msgspec.structs.replace(self.status, commit=self._core.commit_synced())
 
     def spare_full_members(self, reports: HealthReports, now: float) -> bool:
         """Act on weighed reports. True: this member hands its leadership over, and must step soon."""
@@ -152,8 +166,6 @@ class MemberLogic:
         return self.reads.serve(applied, now, self.state_time_ms(now, wall_ms), self._database.run_query, slice_s)
 
     def _proposals(self, now: float, wall_ms: int) -> list[bytes]:
-        if not self.can_propose:
-            return []
         room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
         return self.commits.take(self.clock.stamp(now, wall_ms), now, room, self.clock.read(now, wall_ms))
 
@@ -162,8 +174,6 @@ class MemberLogic:
 
     def _change_role(self, before: CoreStatus, now: float, wall_ms: int) -> None:
         status = self.status
-        if (before.term, before.state) == (status.term, status.state):
-            return
         if before.state == "leader":
             self.commits.lost(status.commit, status.leader)
             self.reads.lost(status.leader)

@@ -3,7 +3,8 @@
 * Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
   a thread if it is long or may be heavy, or if the disk is slow.
 * A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
-  open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once.
+  open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once. On the event loop `commit_to`
+  executes these slices itself, because a change of tasks costs more than a command.
 * A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
   of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
 * The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
@@ -26,17 +27,18 @@ import msgspec
 import trio
 
 from cluster.disk import FULL
-from cluster.errors import UNDECODABLE, Corrupt
+from cluster.errors import Corrupt
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import PutPart
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import DecodedBatch
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
+from metaraft.state.machine import UnknownMeaning, decode_batch
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
 
@@ -73,13 +75,17 @@ _SHARES_MAX = 4
 _ALONE_FACTOR = 3
 """The transaction of the only voter stays open so many times as long, because its commits also cost thread hops."""
 
-_OBJECT_WRITES = (PutObject, PutPart, DeleteObject, AddHolders)
+_OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
 
 type _Report = Callable[[Sequence[Entry], list[list[bytes]]], None]
 
 _log = get_logger("applier")
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
-_decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
+
+
+class DecodedEntry(Entry, frozen=True):
+    """An entry whose commands need not be decoded again."""
+
+    batch: DecodedBatch
 
 
 class Executed(msgspec.Struct, frozen=True):
@@ -131,25 +137,25 @@ class _Transaction:
     last: int
     size: int
     slices: int = 1
+    failure: Exception | None = None
+    """The error of a slice that another task has executed."""
 
 
 def _work_of(entries: Sequence[Entry], size: int) -> _Work:
-    """What cannot be decoded is left to the state machine, which raises UnknownMeaning. (Decoding costs less than a
-    tenth of applying: 7 of 89 us for an object, measured.)"""
-    if size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX:
-        return _Work.HEAVY
-    try:
-        batches = [_decode_batch(entry.data).envelopes for entry in entries if is_batch(entry.data)]
-        commands = [_decode_envelope(raw).command for envelopes in batches for raw in envelopes]
-    except UNDECODABLE:
-        return _Work.LIGHT if size <= INLINE_BYTES_MAX else _Work.HEAVY
-    contents = (one.size for one in commands if isinstance(one, PutObject) and isinstance(one.body, Inline))
-    if size > INLINE_BYTES_MAX and size - sum(contents) > INLINE_BYTES_MAX:
-        return _Work.HEAVY
-    kinds = set(map(type, commands))
-    if len(batches) == len(entries) and kinds.issubset(_OBJECT_WRITES):
-        return _Work.OBJECT_WRITES
-    return _Work.HEAVY if any(one.heavy for one in commands) else _Work.LIGHT
+    work = _Work.OBJECT_WRITES
+    for entry in entries:
+        if not isinstance(entry, DecodedEntry):
+            work = _Work.LIGHT
+            continue
+        for envelope in entry.batch.envelopes:
+            command = envelope.command
+            if type(command) is PutObject and type(command.body) is Inline:
+                size -= len(command.body.data)
+            elif type(command) not in _OBJECT_WRITES:
+                if command.heavy:
+                    return _Work.HEAVY
+                work = _Work.LIGHT
+    return work if size <= INLINE_BYTES_MAX else _Work.HEAVY
 
 
 class Applier:
@@ -169,12 +175,16 @@ class Applier:
         may_block: Callable[[], bool] = lambda: True,
         begin: Callable[[], DriveThread | None] = lambda: None,
         on_full: Callable[[], None] = lambda: None,
+        proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
     ) -> None:
         """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
         `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
         `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
         `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `begin` may
-        begin such a transaction in a thread, which then commits it. `on_full` is called while no entry fits."""
+        begin such a transaction in a thread, which then commits it. `on_full` is called while no entry fits.
+        `proposed` returns the batch with an index and a term, if that is decoded already."""
+        self._proposed = proposed
+        self._open: _Transaction | None = None  # on the event loop, while it takes further slices
         self._begin = begin
         self._on_full = on_full
         self._commit = partial(watched, database.commit)
@@ -204,8 +214,16 @@ class Applier:
         """Highest index whose transaction has ended."""
 
     def commit_to(self, index: int) -> None:
+        """Entries up to `index` are committed. May call `on_executed`."""
         if index > self.commit:
             self.commit = index
+            if (transaction := self._open) is not None:
+                try:
+                    if self._execute_following(transaction, self._executed):
+                        return
+                except Exception as error:  # noqa: BLE001 - carried to the applier's task, which raises it
+                    transaction.failure = error
+                self._open = None
             self._wake()
             if index >= self.applied + LINGER_ENTRIES_MAX:
                 self._hurried.set()
@@ -281,8 +299,8 @@ class Applier:
             await self._hurried.wait()
 
     async def _apply_slice(self) -> None:
-        entries, size = self._entries_after(self.applied)
-        work, transaction = _work_of(entries, size), _Transaction(entries[-1].index, size)
+        entries, size, work = self._slice_after(self.applied)
+        transaction = _Transaction(entries[-1].index, size)
         stays_open = work is _Work.OBJECT_WRITES and self._may_stay_open()
         if work is _Work.HEAVY or not (self.latency.quick and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
@@ -292,11 +310,8 @@ class Applier:
             thread = self._begin()
             factor = 1 if thread is None else _ALONE_FACTOR
             self._executed(entries, self._database.execute(entries))
-            if stays_open:
-                with trio.move_on_after(factor * self._open_s, shield=True):
-                    while self._execute_following(transaction, self._executed):
-                        self._committed = trio.Event()
-                        await self._committed.wait()
+            if stays_open and self._execute_following(transaction, self._executed):
+                await self._keep_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
             commit = partial(self.latency.timed, self._commit, min(transaction.slices, factor * _SHARES_MAX))
             if thread is None:
@@ -312,13 +327,33 @@ class Applier:
             _log.info("apply_resumed", applied=self.applied)
         self._on_applied()
 
-    def _entries_after(self, index: int) -> tuple[list[Entry], int]:
-        """The next slice, and its size."""
+    async def _keep_open(self, transaction: _Transaction, seconds: float) -> None:
+        """Let `commit_to` add slices, until one does not fit, a read needs them, or the time has passed."""
+        self._open, self._committed = transaction, trio.Event()
+        with trio.move_on_after(seconds, shield=True):
+            await self._committed.wait()
+        self._open = None
+        if transaction.failure is not None:
+            raise transaction.failure
+
+    def _slice_after(self, index: int) -> tuple[list[Entry], int, _Work]:
+        """The next slice, its size and its kind."""
         first = index + 1
         entries = self._journal.entries(first, min(self.commit + 1, first + self._entries_max), SLICE_BYTES_MAX)
         assert entries, "a committed entry is in the journal"
         assert entries[0].index == first, "entries are applied in order"
-        return entries, sum([len(entry.data) for entry in entries])
+        size = sum([len(entry.data) for entry in entries])
+        is_long = size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX
+        for at, entry in enumerate(entries):
+            batch = self._proposed(entry.index, entry.term)
+            if batch is None and not is_long and is_batch(entry.data):
+                try:
+                    batch = decode_batch(entry.data)
+                except UnknownMeaning:
+                    break  # the database raises this error too, and then applies nothing more
+            if batch is not None:
+                entries[at] = DecodedEntry(entry.index, entry.term, entry.data, batch)
+        return entries, size, _Work.HEAVY if is_long else _work_of(entries, size)
 
     def _may_stay_open(self) -> bool:
         if self._is_read or self._read_to > self.applied or self._hurry_to <= self.applied:
@@ -331,8 +366,8 @@ class Applier:
         while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
             if transaction.last >= commit:
                 return True
-            entries, size = self._entries_after(transaction.last)
-            if _work_of(entries, size) is not _Work.OBJECT_WRITES:
+            entries, size, work = self._slice_after(transaction.last)
+            if work is not _Work.OBJECT_WRITES:
                 break
             report(entries, self._database.execute(entries))
             transaction.last = entries[-1].index
@@ -349,9 +384,9 @@ class Applier:
             self._wake_thread.clear()
             if stays_open := self._execute_following(transaction, report):
                 self._wake_thread.wait(until - time.monotonic())
-        self.latency.timed(self._commit)
+        self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "each entry has its results"
         awaited = zip(entries, results, strict=True) if self._is_awaited(entries[-1].index) else ()
-        self._on_executed(Executed(entry.index, entry.term, each) for entry, each in awaited)
+        self._on_executed([Executed(entry.index, entry.term, each) for entry, each in awaited])

@@ -51,6 +51,7 @@ from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
+from metaraft.storage.applier import DecodedEntry
 from metaraft.storage.divergence import POINT_MS, POINTS_REPORTED
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.frozen_database import FrozenDatabase
@@ -92,7 +93,7 @@ class Origin(NamedTuple):
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class _Open(NamedTuple):
+class _Open(msgspec.Struct):
     """A write transaction, its rows, and the last entry in it."""
 
     txn: "lmdb.Transaction[bytes]"
@@ -303,30 +304,34 @@ class Store:
         begun, self._open = self._open, None
         if self._failed and begun is None:
             raise OSError("the database failed before, and applies nothing more")
-        results: list[list[bytes]] = []
-        with self._applying():
-            txn, rows, applied, term, points = begun or self._begin()
-            try:
-                for entry in entries:
-                    if entry.index <= applied:
-                        results.append([])
-                        continue
-                    assert entry.index == applied + 1, "entries are applied in order, without a gap"
-                    applied, term = entry.index, entry.term
-                    if is_batch(entry.data):
-                        results.append(self._machine.apply(entry.data))
-                    else:
-                        results.append([])
-                        if entry.data[:1] == CHANGE:
-                            self._machine.change_members(applied, entry.data, self._first_seats)
-                    if (second := self._machine.state_time_ms // POINT_MS) != self._second:
-                        self._second = second
-                        self._machine.flush()
-                        points.append(HashPoint(applied, hash_bytes(rows.set_hash)))
-            except BaseException:
-                self._abort(txn)
+        if begun is None:
+            with self._applying():
+                begun = self._begin()
+        try:
+            results = [self._execute_entry(begun, entry) for entry in entries]
+        except BaseException:
+            with self._applying():
+                self._abort(begun.txn)
                 raise
-        self._open = _Open(txn, rows, applied, term, points)
+        self._open = begun
+        return results
+
+    def _execute_entry(self, begun: _Open, entry: Entry) -> list[bytes]:
+        results: list[bytes] = []
+        if entry.index <= begun.applied:
+            return results
+        assert entry.index == begun.applied + 1, "entries are applied in order, without a gap"
+        begun.applied, begun.term = entry.index, entry.term
+        if isinstance(entry, DecodedEntry):
+            results = self._machine.apply(entry.batch)
+        elif is_batch(entry.data):
+            results = self._machine.apply(entry.data)
+        elif entry.data[:1] == CHANGE:
+            self._machine.change_members(entry.index, entry.data, self._first_seats)
+        if (second := self._machine.state_time_ms // POINT_MS) != self._second:
+            self._second = second
+            self._machine.flush()
+            begun.points.append(HashPoint(entry.index, hash_bytes(begun.rows.set_hash)))
         return results
 
     def begin_in_thread(self) -> DriveThread:

@@ -6,13 +6,12 @@ while nothing is synced. It counts its own ticks and not the time, so a paused p
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
 
+import msgspec
 import trio
 
 
-@dataclass(slots=True)
-class _Sync:
+class _Sync(msgspec.Struct):
     stops_steps: bool
     ticks: int = -1  # the first tick may come at once
 
@@ -43,11 +42,11 @@ class SyncWatch:
             with self._lock:  # a blocked event loop stays blocked until `on_slow` has returned
                 del self._syncs[thread]
 
-    def waited_s(self, *, stops_steps: bool) -> float:
-        """How long the oldest running sync of this kind has lasted; 0 if none is slow."""
+    def waited_s(self, *, stops_steps: bool | None = None) -> float:
+        """How long the oldest running sync of this kind, or of any kind, has lasted; 0 if none is slow."""
         if not self._syncs:
             return 0.0
-        ticks = [sync.ticks for sync in self._syncs.copy().values() if sync.stops_steps == stops_steps]
+        ticks = [sync.ticks for sync in self._syncs.copy().values() if stops_steps in (None, sync.stops_steps)]
         return max([0, *ticks]) * self._tick_s
 
     async def run(self) -> None:

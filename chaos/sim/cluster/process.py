@@ -138,7 +138,8 @@ class Process(MemberProcess):
             incarnation, message = decode_message(body, self.cluster.limits.frame_bytes_max)
             self.world.trace(self.member.name, "from S{}: {}", sender, message)
             self._inbox.append((sender, incarnation, message))
-            self.wake()
+            if not self.core.can_wait(sender, message):
+                self.wake()
             return
         note, status = decode_note(body), self.logic.status
         if note.term == status.term and sender == status.leader:

@@ -95,7 +95,7 @@ def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -
     return counts
 
 
-@mutant("commits old terms by counting", Member, "_advance_commit", "Raft, figure 8")
+@mutant("commits old terms by counting", Member, "advance_commit", "Raft, figure 8")
 def _(_: Any, self: Member) -> None:
     """a leader commits entries of earlier terms by counting their replicas"""
     matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
@@ -104,7 +104,7 @@ def _(_: Any, self: Member) -> None:
         self._SyncObj__raftCommitIndex = index
 
 
-@mutant("answers before a commit", Member, "_advance_commit", "Raft, 5.3")
+@mutant("answers before a commit", Member, "advance_commit", "Raft, 5.3")
 def _(_: Any, self: Member) -> None:
     """a leader commits entries that only it has"""
     if self.log.last_index >= self._noop_index:
@@ -115,7 +115,7 @@ def _(_: Any, self: Member) -> None:
 def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
     """a leader counts its own entry before it is on its disk"""
     place: tuple[int, int] = original(self, data)
-    self._advance_commit()
+    self.advance_commit()
     return place
 
 
@@ -256,7 +256,7 @@ def _(*_: Any) -> None:
 @mutant("leader denies the uncertain", proposals.ProposalQueue, "lost", "PySyncObj")
 def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) -> None:
     """a deposed leader answers that commands in its log did not take effect"""
-    waiting = [reply for _, _, reply in self._waiting]
+    waiting = [reply for *_, reply in self._waiting]
     self._waiting.clear()
     self._waiting_bytes = 0
     self._fail(waiting, proposals.not_leader(leader))

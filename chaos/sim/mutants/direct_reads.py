@@ -12,6 +12,7 @@ from metaraft.direct.notices import NoticeWriter
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.protocol.command_and_query import Command
 from metaraft.raft.core import CoreStatus
+from metaraft.state.machine import decode_batch
 
 _note_keys = UnappliedKeys.note_proposed
 
@@ -20,7 +21,7 @@ def _note_when_executed(original: Any, self: Process, number: int) -> None:
     if number == self._slices:
         for index in range(self.database.applied + 1, self._commit + 1):
             if data := self.journal.entry(index).data:
-                _note_keys(self.logic.unapplied, index, data)
+                _note_keys(self.logic.unapplied, index, decode_batch(data))
         self._publish()
     original(self, number)
 

@@ -6,11 +6,12 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.model import Replicated
+from metaraft.state.machine import decode_batch
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put
 
 
-def batch_of(*commands) -> bytes:
-    return batch(START_MS, [envelope(command, key_of(1), START_MS) for command in commands])
+def batch_of(*commands):
+    return decode_batch(batch(START_MS, [envelope(command, key_of(1), START_MS) for command in commands]))
 
 
 def test_a_key_is_named_until_its_last_write_is_applied() -> None:

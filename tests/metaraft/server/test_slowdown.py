@@ -11,7 +11,7 @@ async def test_the_factor_follows_the_commits_during_a_snapshot(autojump_clock):
     slowdown, answers = Slowdown(), []
 
     async def factor_after(commit_s, *, is_sending=True):
-        reply = slowdown.timed(SimpleNamespace(ok=answers.append))
+        reply = slowdown.timed(SimpleNamespace(ok=answers.append), trio.current_time())
         await trio.sleep(commit_s)
         reply.ok(b"done")
         slowdown.adjust(is_sending=is_sending)
