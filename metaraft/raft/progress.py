@@ -113,7 +113,7 @@ class Peer:
             return False
         while self._open and self._open[0].sequence <= answer.sequence:
             self._close()
-        self.responded_at, self.round_trip_s = now, now - sent.at
+        self.responded_at, self.round_trip_s = now, max(0.0, now - sent.at)
         self.confirmed = max(self.confirmed, answer.sequence)
         self.lost_entries = not answer.accepted and (sent.prev <= self.match or answer.index < self.match)
         if answer.accepted:
