@@ -47,7 +47,12 @@ def main() -> RoleExit:
     parser.add_argument("--object-listen", help="HOST:PORT instead of the configured one; the port may be shared")
     parser.add_argument("--operator-listen", help="HOST:PORT instead of the configured one")
     parser.add_argument("--insecure-listen", action="store_true", help="allow plain HTTP beyond loopback")
+    parser.add_argument("--extra", nargs=3, type=int, help=argparse.SUPPRESS)
     arguments = start_role("api", parser)
+    if arguments.extra:
+        from api.extra_process import run_extra  # the first process would keep it in memory
+
+        return trio.run(run_extra, *arguments.extra)
     log = get_logger("api")
     try:
         config = fit_connections(load(arguments.config), allow_open_files())

@@ -161,6 +161,11 @@ class ObjectApp(DataPath):
     ids: Iterator[str]
     new_port: Callable[..., ObjectPort]
 
+    async def limit_requests(self) -> None:
+        """Adapt the limit of requests until cancelled."""
+        port, meta = self.object.port, self.meta
+        await self.request_limit.run(self.read_revision, lambda: port.in_flight, lambda: meta.patience_s)
+
 
 @dataclass(frozen=True)
 class Apps(ObjectApp):
@@ -274,10 +279,11 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         return ObjectPort(logins.slowed(handler), errors, limits, ids, deadline_s=deadline_s, **options)
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
+    connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting
     places = Places(
         limits,
         lambda: limit.requests_max,
-        lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
+        connections.waiting,
         wait_s=memory_budget.wait_s(WAIT_S),
         connections=connections.open,
     )
@@ -316,7 +322,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     siblings = Siblings(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
     )
-    router.admin.siblings = siblings
+    router.admin.read_metrics = siblings.all
     metrics = Metrics(config, name, status, siblings)
     links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None), config.cluster_id)
     blueprints = [

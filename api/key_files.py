@@ -31,7 +31,7 @@ class KeyUpdates:
 
     def __init__(self, config: Config, name: str, keyring: Keyring, sealer: Sealer, cursors: Cursors) -> None:
         self._config = config
-        self._name = name
+        self.name = name  # of its note for commands
         self._keyring = keyring
         self._sealer = sealer
         self._cursors = cursors
@@ -78,7 +78,7 @@ class KeyUpdates:
 
     async def _note(self, used: Versions) -> None:
         try:
-            await trio.to_thread.run_sync(note_loaded, self._config, self._name, used)
+            await trio.to_thread.run_sync(note_loaded, self._config, self.name, used)
         except OSError as error:  # the process can serve, but commands that replace keys wait for this note
             _log.warning("key_versions_not_noted", reason=str(error))
 

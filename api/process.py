@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -18,6 +18,7 @@ from api.admission.rates import BURST_S
 from api.app import Apps, compose
 from api.data.relay import Topic
 from api.data.worker_reports import publish_workers
+from api.extras.load import wait_until_busy
 from api.host_sync.follower import HostSync
 from api.host_sync.restarts import is_outdated, wait_until_outdated
 from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
@@ -28,7 +29,7 @@ from api.server.kept_ports import keep_ports, restart_if_kept, was_restarted
 from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import closed_port, open_public_port
 from api.server.server import serve
-from api.server.sockets import BatchListener, Listener, TlsListener, address_of, bind
+from api.server.sockets import Listener, address_of, bind
 from api.trace.recorder import Recorder
 from api.workers.worker import Worker, run_workers
 from cluster.config import ApiConfig, Config
@@ -39,13 +40,13 @@ from cluster.idle import allow_idling
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
 from cluster.ports import check_exposure
-from cluster.process import notify_ready
+from cluster.process import EXTRAS_VARIABLE, notify_ready
 from cluster.rpc.catch_up import catch_up
 from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 
 _log = get_logger("api")
 
-_GRACEFUL_SHARE = 0.6
+GRACEFUL_SHARE = 0.6
 """Share of `shutdown_s` for requests in progress; the rest is for closing connections."""
 
 
@@ -126,12 +127,20 @@ async def run_api(
     code, workers, parent = RoleExit.DONE, apps.nodes.workers, os.getppid()
     workers.joining = joining_address(config)
     workers.phase, workers.started_s = "starting", time.time()
-    graceful_s = _GRACEFUL_SHARE * config.timings.shutdown_s
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
+    extras: trio.abc.AsyncResource | None = None
 
-    def listeners(bound: socket.socket) -> Sequence[Listener]:
-        plain = BatchListener(bound)
-        return [plain] if tls is None else [TlsListener(plain, tls)]
+    async def follow_load() -> None:
+        nonlocal extras
+        cores = await wait_until_busy(apps.connections)
+        from api.extras.counts import Counts  # a server at rest saves their memory
+        from api.extras.pool import Pool
+
+        if not stopping.is_set():
+            counts = Counts(apps.counters, apps.connections, apps.rates)
+            extras = Pool(config, node, credentials, cluster_key, apps.process, counts, workers, apps.siblings.read)
+            apps.siblings.read = extras.metrics
+            await extras.run(cores)
 
     async def restart() -> None:
         nonlocal code
@@ -145,27 +154,18 @@ async def run_api(
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await services.start(apps.key_updates.run, apps.nodes.workers)
-        log = partial(_log.warning, "certificate_not_renewed")
-        renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
-        services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, workers)
-        for sampler in (apps.traffic, apps.events):
-            services.start_soon(sampler.run)
-        if config.alerts.webhook:
-            from api.alerts.announcer import announce  # a cluster without a webhook saves its memory
-
-            services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
-        services.start_soon(
-            apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight, lambda: apps.meta.patience_s
-        )
+        _start_periodic_work(services, apps, config)
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
-            start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
+            start = partial(
+                serve, ids=apps.ids, stopping=stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s
+            )
             open_port = partial(open_public_port, config, workers, has_tls=tls is not None)
             with_public = partial(start, open_later=partial(open_port, "object", ports.object))
-            await serving.start(with_public, "own", apps.object, listeners(ports.object), apps.connections)
+            await serving.start(with_public, "own", apps.object, [Listener(ports.object, tls)], apps.connections)
             with_public = partial(start, open_later=partial(open_port, "operator", ports.operator))
             await serving.start(
-                with_public, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections
+                with_public, "hypercorn", apps.operator, [Listener(ports.operator, tls)], apps.operator_connections
             )
             scheme = "http" if tls is None else "https"
             _log.info(
@@ -177,11 +177,28 @@ async def run_api(
             notify_ready()
             services.start_soon(_note_healthy, apps)
             services.start_soon(restart)
+            if os.environ.get(EXTRAS_VARIABLE):
+                services.start_soon(follow_load)
             await stopping.wait()
+            if extras is not None:
+                serving.start_soon(extras.aclose)
             if code == RoleExit.DONE and os.getppid() == parent:  # otherwise the supervisor has crashed
                 await publish_workers(apps.nodes, is_last=True)
         services.cancel_scope.cancel()
     return code
+
+
+def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:
+    log = partial(_log.warning, "certificate_not_renewed")
+    renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
+    services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, apps.nodes.workers)
+    for sampler in (apps.traffic, apps.events):
+        services.start_soon(sampler.run)
+    if config.alerts.webhook:
+        from api.alerts.announcer import announce  # a cluster without a webhook saves its memory
+
+        services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
+    services.start_soon(apps.limit_requests)
 
 
 async def _note_healthy(apps: Apps) -> None:
@@ -197,7 +214,8 @@ async def _note_healthy(apps: Apps) -> None:
 async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:
     """Start all that requests rely on. That excludes the ports, the reloading of key files, and periodic samples."""
     await nursery.start(apps.meta.run)
-    await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
+    if not apps.nodes.is_extra:
+        await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
     for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
         await nursery.start(service.run)
     for task in (apps.reader.notes, apps.audit, apps.keys, apps.siblings):
@@ -216,7 +234,7 @@ async def _make_default_bucket(apps: Apps, config: Config) -> float:
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
-    if found is None and not config.s3.like_minio:  # MinIO starts without a bucket
+    if found is None and not (config.s3.like_minio or apps.nodes.is_extra):  # MinIO starts without a bucket
         with suppress_refused("BucketAlreadyExists"):  # replicas, because the disks for a coding are not known yet
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
     apps.process.bucket_made.set()

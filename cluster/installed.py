@@ -36,6 +36,14 @@ class _Guard:
                 if (found := _installed_at(one)) is not None and self._times.setdefault(one, found) != found:
                     self._restart()
 
+    def is_replaced(self) -> bool:
+        return any(_installed_at(name) not in (None, found) for name, found in [*self._times.items()])
+
+
+def is_replaced() -> bool:
+    """Whether a new process would run another version than this process. False without `guard_imports`."""
+    return any(one.is_replaced() for one in sys.meta_path if isinstance(one, _Guard))
+
 
 def _installed_at(package: str) -> int | None:
     """The time of an imported package's file: -1 if the file is gone, and None if the time is unknown."""

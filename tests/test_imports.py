@@ -77,6 +77,7 @@ api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console
 api.console, api.s3 < api
+api.operator.metrics < api.extras < api
 api.iam, api.minio_config, api.operator.metrics < api.minio_admin < api
 api.operator.status < api.alerts < api, api.cli
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli

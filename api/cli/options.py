@@ -226,7 +226,7 @@ copies_option = click.option(
 apis_option = click.option(
     "--apis",
     type=click.IntRange(1, HOST_APIS_MAX),
-    help="API processes of this host, sharing the ports (default: one for two cores, up to 16).",
+    help="API processes of this host, sharing the ports (default: one for two cores; `server` follows the load).",
 )
 
 

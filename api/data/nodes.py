@@ -134,6 +134,7 @@ class Nodes:
         self.space = SpaceView(meta, config)
         self.freeing = Freeing()
         self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
+        self.is_extra = False  # an extra process reports its workers to its first process instead (`api.extras`)
         self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
@@ -531,7 +532,8 @@ class Nodes:
         connection, began = node.connections, trio.current_time()
         deadline = began + self._timings.connect_s
         try:
-            status = await node.status(deadline=deadline, workers=self.workers.encode() if self.workers.states else b"")
+            workers = self.workers.encode() if self.workers.states and not self.is_extra else b""
+            status = await node.status(deadline=deadline, workers=workers)
         except TrilithError as error:
             self.back_off(node)
             return error

@@ -4,6 +4,7 @@ Each process chooses the first daemon by name that responds. So all choose the s
 that daemon has failed or returned, and while the network is split.
 """
 
+from collections import deque
 from contextlib import suppress
 
 import trio
@@ -47,12 +48,21 @@ class Topic:
         self._name = name
         self._age_s_max = age_s_max
         self._position = b"", 0
+        self._sent = deque[bytes](maxlen=8)  # not read back yet; extra processes send under the same name
 
     async def exchange(self, body: bytes) -> list[bytes]:
         """Send a message unless it is empty, and return the new ones of other processes. Raises Unavailable."""
+        if body:
+            self._sent.append(body)
         page = await exchange(self._nodes, RelayRequest(self._name, body, self._name, *self._position))
         self._position = page.boot, page.last
-        return [one.body for one in page.messages if one.sender != self._nodes.me.name and one.age_s <= self._age_s_max]
+        found = []
+        for one in page.messages:
+            if one.sender == self._nodes.me.name and one.body in self._sent:
+                self._sent.remove(one.body)
+            elif one.age_s <= self._age_s_max:
+                found.append(one.body)
+        return found
 
 
 def _relays(nodes: Nodes) -> list[ChunkClient]:

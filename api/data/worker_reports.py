@@ -52,7 +52,7 @@ class ClusterWorkers:
 
 async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkers:
     """The newest report of each process. A command has no report, and may use the name of a process. Raises nothing."""
-    reports = [] if is_command else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
+    reports = [] if is_command or nodes.is_extra else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
     now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
 
     async def ask(node: ChunkClient) -> None:
@@ -67,9 +67,9 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
     for report in sorted(reports, key=lambda report: report.age_s):
         with suppress(*UNDECODABLE):
             if report.age_s >= age_s_max:
-                former.append(_decode(report.workers, now).alerts)
+                former.append(decode_workers(report.workers, now).alerts)
             elif report.process not in found:
-                found[report.process] = _decode(report.workers, now - report.age_s)
+                found[report.process] = decode_workers(report.workers, now - report.age_s)
     epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
     # A steward with an older epoch has been replaced, and has not noticed that yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
@@ -114,7 +114,8 @@ async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
             nursery.start_soon(send, node)
 
 
-def _decode(encoded: bytes, sent_at: float) -> WorkerStates:
+def decode_workers(encoded: bytes, sent_at: float) -> WorkerStates:
+    """A report, with its times on the clock of `sent_at`."""
     workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
     for state in workers.states:
         for name in ("succeeded_at", "error_at", "failing_since", "due_at", "stuck_since"):

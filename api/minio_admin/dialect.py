@@ -26,7 +26,7 @@ from api.minio_admin.actions import call_facts
 from api.minio_admin.encryption import Cipher
 from api.minio_admin.request import AdminRequest, Components, Route, Routes
 from api.native.bodies import read_whole
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import ReadMetrics
 from api.s3.auth.authentication import match_key
 from api.s3.auth.claims import ClaimV4
 from api.s3.auth.signature import parse, verify
@@ -91,7 +91,7 @@ _COMMANDS = {
 class AdminDialect:
     """Handles the calls. Its methods never raise a TrilithError."""
 
-    siblings: Siblings
+    read_metrics: ReadMetrics
     """Set with the operator port, whose metrics it has too."""
 
     def __init__(self, parts: Components, buffers: BufferPool) -> None:
@@ -128,7 +128,7 @@ class AdminDialect:
     def _scrapes(self) -> "Scrapes":
         from api.minio_admin.scrapes import Scrapes
 
-        return Scrapes(self._parts, self.siblings)
+        return Scrapes(self._parts, self.read_metrics)
 
     @cached_property
     def _routes(self) -> Routes:

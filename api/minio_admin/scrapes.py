@@ -21,7 +21,7 @@ from api.minio_admin.metrics import Reading, render, shows_buckets
 from api.minio_admin.request import Components
 from api.operations.quotas import all_quotas
 from api.operator.metrics import host
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import ReadMetrics
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.text import decode_json
 from metaraft.protocol.calls import MetaCalls
@@ -50,8 +50,8 @@ class _Token(msgspec.Struct):
 class Scrapes:
     """Handles the scrapes."""
 
-    def __init__(self, parts: Components, siblings: Siblings) -> None:
-        self._parts, self._siblings = parts, siblings
+    def __init__(self, parts: Components, read_metrics: ReadMetrics) -> None:
+        self._parts, self._read_metrics = parts, read_metrics
         self._lock = trio.Lock()
         self._reading: Reading | None = None
         self._read_at = -math.inf
@@ -66,6 +66,10 @@ class Scrapes:
             if self._reading is None or trio.current_time() >= self._read_at + CACHE_S:
                 self._reading, self._read_at = await self._read(request.deadline), trio.current_time()
             reading = self._reading
+            # Cached counters could be lower than the counters that another process has just returned.
+            reading.processes, name = await self._read_metrics(), reading.status.api.name
+            resources = host.processes(self._parts.config, name, reading.processes[name])
+            reading.resources = await trio.to_thread.run_sync(list, resources)
             if reading.total is not None and reading.buckets is None and shows_buckets(path):
                 await self._read_buckets(reading, request.deadline)
         body = render(path, reading).encode()
@@ -98,9 +102,7 @@ class Scrapes:
         await self._parts.authorizer.administrators.require("trilith:ReadStatus", call, context)
 
     async def _read(self, deadline: float) -> Reading:
-        status, config = await self._parts.status(), self._parts.config
-        resources = await trio.to_thread.run_sync(lambda: [*host.processes(config, status.api.name)])
-        reading = Reading(status, await self._siblings.all(), resources)
+        reading = Reading(status := await self._parts.status(), {}, [])
         if "quotas" not in status.unknown:
             with suppress(Unavailable):
                 reading.total = await self._parts.iam.meta.read(GetUsage(""), deadline=deadline)

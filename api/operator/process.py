@@ -22,12 +22,15 @@ class Process:
             "operator": parse_listen(node.operator_listen)[1],
         }
         """The configured numbers, until the ports are open."""
-        self._since = time.monotonic()
+        self.since = time.monotonic()
         self._in_flight = in_flight
         self._connections = connections
         self.bucket_made = trio.Event()
+        self.extras: list[tuple[int, int]] = []
+        """The requests and the connections of each extra process (`api.extras`)."""
 
     def facts(self) -> ApiFacts:
         """The current state."""
-        up_s = round(time.monotonic() - self._since, 1)
-        return ApiFacts(self.name, os.getpid(), up_s, self._in_flight(), self._connections())
+        up_s = round(time.monotonic() - self.since, 1)
+        requests, connections = map(sum, zip((self._in_flight(), self._connections()), *self.extras, strict=True))
+        return ApiFacts(self.name, os.getpid(), up_s, requests, connections, len(self.extras))

@@ -155,13 +155,14 @@ class ChunkdFacts(msgspec.Struct):
 
 
 class ApiFacts(msgspec.Struct):
-    """This API process."""
+    """This API process, together with the extra processes that it has started under load."""
 
     name: str
     pid: int
     up_s: float
     requests_in_flight: int
     connections: int
+    extra_processes: int = 0
 
 
 class LostObjectsFacts(msgspec.Struct):

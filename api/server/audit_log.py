@@ -12,6 +12,7 @@ import math
 import os
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
@@ -28,6 +29,7 @@ from cluster.backoff import Backoff
 from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
+from cluster.linux import fcntl
 from cluster.log import get_logger
 from cluster.text import plural, printable_json
 
@@ -129,6 +131,11 @@ class AuditLog:
                 self._destinations.append(webhook)
         self.workers = [destination.state for destination in self._destinations]
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether all lines are written, and the status has no loss to show."""
+        return all(destination.is_settled for destination in self._destinations)
+
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
         is_read = request.method in _READING or request.notes.operation in _OF_EDGES
@@ -167,6 +174,10 @@ class _Destination:
         self._lines_max = QUEUE_MAX  # of one write
         self._is_failing = False
         self._lost, self._lost_at = 0, -math.inf
+
+    @property
+    def is_settled(self) -> bool:
+        return not (self._queue or self._taken or self.state.failures)
 
     def put_nowait(self, line: Line, queue_max: int) -> None:
         objects = self._queued_objects + len(line.objects)
@@ -255,18 +266,20 @@ def _append(file: Path, lines: bytes) -> None:
     file.parent.mkdir(mode=0o700, exist_ok=True)
     fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     try:
+        with suppress(OSError):
+            fcntl.flock(fd, fcntl.LOCK_EX)  # the extra processes of a node share its file
         written = os.write(fd, lines)
         size = os.fstat(fd).st_size
         if written < len(lines):
             os.ftruncate(fd, size - written)  # half a line would spoil the next one
             raise OSError(errno.ENOSPC, f"{file} took only {written} of {len(lines)} bytes")
+        if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
+            for number in range(FILES - 1, 0, -1):
+                older = _numbered(file, number - 1)
+                if older.exists():
+                    older.replace(_numbered(file, number))
     finally:
         os.close(fd)
-    if size >= FILE_BYTES_MAX:
-        for number in range(FILES - 1, 0, -1):
-            older = _numbered(file, number - 1)
-            if older.exists():
-                older.replace(_numbered(file, number))
 
 
 def _numbered(file: Path, number: int) -> Path:

@@ -10,7 +10,6 @@ connection.
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import closing
 
 import trio
 from hypercorn.typing import ConnectionState, HTTPScope
@@ -83,7 +82,7 @@ class Connection:
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
         self._idle = False
-        self._had_request = False
+        self._had_request = self._is_reused = False
         self._reads_left = 0
         self.overdue_at = math.inf
         self.client = self.server = ("", 0)
@@ -92,11 +91,7 @@ class Connection:
         self.caller = ""  # of its last request
 
     async def run(self) -> None:
-        """Serve the connection until it closes. Never raises errors caused by the client."""
-        with closing(self._stream):
-            await self._serve()
-
-    async def _serve(self) -> None:
+        """Serve the connection until it is to be closed. Never raises errors caused by the client."""
         stream = self._stream
         try:
             self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
@@ -115,7 +110,7 @@ class Connection:
                         await stream.handshake()
                     self.tls_version = stream.tls_version
                 while await self._one_request():
-                    pass
+                    self._is_reused = True
                 # close_notify proves a complete response; after errors the client must notice the truncation
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
@@ -136,6 +131,13 @@ class Connection:
     def close_overdue(self) -> None:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
+
+    def shed(self) -> bool:
+        """Count this connection as a surplus one that closes, unless its client has sent a further request.
+        A new connection may be about to close anyway, so it counts only if all must close."""
+        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._buffer and self._stream.idle()
+        self.connections.surplus -= is_shed
+        return is_shed
 
     async def _one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
@@ -321,6 +323,8 @@ class _Exchange:
         left = self._response_left = 0 if self._bodiless else length
         self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
         self.close = self.close or not self.body_read or self._connection.stopping.is_set()
+        if self._connection.connections.surplus and not self.close:
+            self.close = self._connection.shed()
         if length is not None:
             headers += (("content-length", str(length)),)
         elif self._in_chunks:

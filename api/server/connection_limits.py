@@ -7,6 +7,7 @@ connection that has stalled longest is closed first. `api.admission.places` limi
 """
 
 import os
+import socket
 import ssl
 import time
 from collections import Counter
@@ -158,6 +159,20 @@ class Connections:
         self._addresses: Counter[str] = Counter()
         self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # requests, by error code
+        # The rest is for `api.extras`.
+        self.checked = trio.lowlevel.ParkingLot()
+        """Wakes its tasks after each check of several connections."""
+        self.pass_on: Callable[[socket.socket, bool], bool] | None = None
+        """Gets each new connection, and whether it came to the public port. True: another process serves it."""
+        self.surplus: float = 0
+        """So many connections close after their next response."""
+        self.waiting: Callable[[], int] = self.stalls.__len__
+        """The number of requests that only wait, for their client or for a change."""
+
+    def active(self) -> int:
+        """The number of connections that have a request which does not only wait, or have just had one."""
+        recent = trio.current_time() + self.limits.keep_alive_s - _WATCH_S
+        return max(0, sum(connection.overdue_at > recent for connection in self.open) - self.waiting())
 
     def refusal(self, address: str) -> TrilithError | None:
         """The error if a new connection from this address would exceed a cap, or None.
@@ -235,6 +250,8 @@ class Connections:
                 if connection.overdue_at < now:
                     connection.close_overdue()
             self.stalls.check()
+            if len(self.open) > 1:
+                self.checked.unpark_all()
 
 
 async def send_all(stream: Stream, data: bytes | memoryview, idle_s: float) -> None:

@@ -10,7 +10,7 @@ import trio
 
 from api.http.ports import PortName
 from api.server.certificates import Certificate
-from api.server.sockets import BatchListener, Listener, TlsListener, bind
+from api.server.sockets import Listener, bind
 from api.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
@@ -65,7 +65,7 @@ async def open_public_port(
         else:
             state.note_success()
             _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
-            return TlsListener(BatchListener(bound), context)
+            return Listener(bound, context)
 
 
 def closed_port(workers: WorkerStates, name: PortName | None = None) -> str:

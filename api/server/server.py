@@ -8,9 +8,10 @@ the second server on which the object application is tested. Neither server send
 starts and stops all services.
 """
 
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from functools import partial
+from contextlib import closing, suppress
 from typing import Any, Literal, Protocol
 
 import trio
@@ -21,12 +22,19 @@ from api.server.connection_limits import Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
 from api.server.kept_ports import are_kept
-from api.server.sockets import Listener, TlsListener, has_arrivals
+from api.server.sockets import BACKLOG, Listener
+from cluster.log import get_logger
 from cluster.memory import memory_budget
-from cluster.rpc.streams import take_over
+from cluster.rpc.streams import tcp_connection
 
-DRAIN_S = 1.0
-"""Time to empty the queues of connections on shutdown (chosen)."""
+_ACCEPTS_MAX = 64
+"""Connections accepted before other tasks run again (chosen). With one at a time, the last of 64 connections to a busy
+process would wait for half a second."""
+
+_ACCEPT_PAUSE_S = 0.1
+"""Pause after the process ran out of file descriptors."""
+
+_log = get_logger("server")
 
 type Server = Literal["own", "hypercorn"]
 
@@ -57,7 +65,6 @@ async def serve(
 
     `open_later` returns a further listener, whenever that is due.
     """
-    sockets: list[trio.socket.SocketType] = []
     context = WorkerContext(None)
 
     def by_own(stream: Stream) -> Awaitable[None]:
@@ -65,17 +72,32 @@ async def serve(
 
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 
-    async def accepted(tls: ssl.SSLContext | None, plain: trio.SocketStream) -> None:
-        stream = take_over(plain, tls)
-        if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
-            stream.limit_buffers(size)
-        await handle(stream)
+    async def accepted(client: socket.socket, tls: ssl.SSLContext | None) -> None:
+        with closing(tcp_connection(client, tls)) as stream:
+            if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
+                stream.limit_buffers(size)
+            await handle(stream)
+
+    def take_arrivals(listener: Listener, most: int) -> None:
+        for client, tls in listener.arrivals(most):
+            if connections.pass_on is not None and connections.pass_on(client, listener not in listeners):
+                client.close()
+            else:
+                requests.start_soon(accepted, client, tls, name="connection")
 
     async def accept(listener: Listener) -> None:
-        plain, tls = listener if isinstance(listener, TlsListener) else (listener, None)
-        sockets.append(plain.socket)
-        # serve_listeners pauses when the process is out of file descriptors, instead of failing
-        await trio.serve_listeners(partial(accepted, tls), [plain], handler_nursery=requests)
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(listener.socket)
+                try:
+                    take_arrivals(listener, _ACCEPTS_MAX)
+                except OSError as error:
+                    _log.warning("not_accepting", reason=error.strerror)
+                    await trio.sleep(_ACCEPT_PAUSE_S)
+        finally:
+            with closing(listener), suppress(OSError):
+                if stopping.is_set() and not are_kept():
+                    take_arrivals(listener, 2 * BACKLOG)
 
     async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
         await accept(await opened())
@@ -89,9 +111,6 @@ async def serve(
             accepting.start_soon(connections.watch)
             task_status.started()
             await stopping.wait()
-            with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
-                while not are_kept() and any(map(has_arrivals, sockets)):
-                    await trio.lowlevel.checkpoint()
             accepting.cancel_scope.cancel()
         await context.terminated.set()
         connections.close_idle(graceful_s)

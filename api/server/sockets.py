@@ -1,10 +1,9 @@
 """Listening sockets for HTTP."""
 
-import select
+import errno
 import socket
 import ssl
-from contextlib import suppress
-from typing import NamedTuple
+from collections.abc import Iterator
 
 import trio
 
@@ -14,8 +13,7 @@ from cluster.ports import join_listen, parse_listen, socket_for
 
 BACKLOG = 1024
 
-_ACCEPTS_MAX = 64
-"""Connections accepted before other tasks run again (chosen: some milliseconds)."""
+type Arrival = tuple[socket.socket, ssl.SSLContext | None]
 
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
@@ -48,48 +46,32 @@ def _new_socket(listen: str, *, shared: bool) -> socket.socket:
     return bound
 
 
-class BatchListener(trio.abc.Listener[trio.SocketStream]):
-    """Accepts all waiting connections in one batch.
+class Listener:
+    """A listening socket. With `tls` its connections begin with a handshake."""
 
-    Trio's listener yields to all other tasks after each connection. In a busy process, the last of 64 connections would
-    then wait for half a second.
-    """
+    def __init__(self, bound: socket.socket, tls: ssl.SSLContext | None = None) -> None:
+        bound.setblocking(False)
+        self.socket, self.tls = bound, tls
 
-    def __init__(self, bound: socket.socket) -> None:
-        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
-        self._bound = bound
-        self._left = 0
-        self.socket = self._listener.socket
+    def accept_nowait(self) -> Arrival:
+        """The next connection. Raises BlockingIOError, OSError."""
+        return self.socket.accept()[0], self.tls
 
-    async def accept(self) -> trio.SocketStream:
-        """The next connection."""
-        if self._left:
-            self._left -= 1
-            with suppress(OSError):  # no connection waits; any other error recurs in the accept below
-                return trio.SocketStream(trio.socket.from_stdlib_socket(self._bound.accept()[0]))
-        self._left = _ACCEPTS_MAX
-        return await self._listener.accept()
+    def arrivals(self, most: int) -> Iterator[Arrival]:
+        """The connections that wait. Raises OSError if the process lacks file descriptors or memory."""
+        for _ in range(most):
+            try:
+                yield self.accept_nowait()
+            except BlockingIOError:
+                return
+            except OSError as error:  # all other errors concern one connection (accept(2))
+                if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
+                    raise
 
-    async def aclose(self) -> None:
-        """Close the socket."""
-        await self._listener.aclose()
-
-
-class TlsListener(NamedTuple):
-    """A listener whose connections begin with a TLS handshake."""
-
-    plain: BatchListener | trio.SocketListener
-    context: ssl.SSLContext
-
-
-type Listener = BatchListener | trio.SocketListener | TlsListener
-
-
-def has_arrivals(bound: trio.socket.SocketType) -> bool:
-    """Whether a listening socket has connections to accept."""
-    poll = select.poll()
-    poll.register(bound.fileno(), select.POLLIN)
-    return bool(poll.poll(0))
+    def close(self) -> None:
+        """Close the socket, which resets the connections that wait."""
+        trio.lowlevel.notify_closing(self.socket)
+        self.socket.close()
 
 
 def address_of(bound: socket.socket) -> str:

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -35,6 +35,17 @@ class Servers:
         if isinstance(cluster, Roles):
             return cls(tuple(process.pid for process in cluster.processes.values()))
         return cls(tuple(pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None))
+
+    @classmethod
+    def with_children(cls, pids: list[int | None]) -> Self:
+        """These processes, and the extra API processes that they have started."""
+        found = [*filter(None, pids)]
+        for folder in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # the process has ended
+                parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
+                if parent in pids and b"--extra" in (folder / "cmdline").read_bytes():
+                    found.append(int(folder.name))
+        return cls(tuple(found))
 
     def cpu_s(self) -> float:
         """The CPU time of all and of their ended children so far (proc_pid_stat(5): utime to cstime)."""

@@ -27,7 +27,7 @@ from api.access.principal import Principal
 from api.app import Apps, compose
 from api.process import Ports, start_services
 from api.server.server import serve
-from api.server.sockets import BatchListener, address_of, bind
+from api.server.sockets import Listener, address_of, bind
 from chunkd.server import ChunkServer
 from chunkd.store import layout
 from chunkd.store.store import Store
@@ -199,8 +199,8 @@ async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
     """The servers close their sockets, so they get duplicates."""
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     start = partial(nursery.start, partial(serve, ids=apps.ids, stopping=trio.Event(), graceful_s=0))
-    await start("own", apps.object, [BatchListener(ports.object.dup())], apps.connections)
-    await start("hypercorn", apps.operator, [BatchListener(ports.operator.dup())], apps.operator_connections)
+    await start("own", apps.object, [Listener(ports.object.dup())], apps.connections)
+    await start("hypercorn", apps.operator, [Listener(ports.operator.dup())], apps.operator_connections)
 
 
 async def _run_steward(config: Config) -> None:

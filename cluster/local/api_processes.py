@@ -10,7 +10,7 @@ from cluster.config import Config, role_of
 from cluster.errors import Refused, TrilithError
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.limits import GIB
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import is_open_to_hosts, local_nodes_only
 from cluster.local.sections import Document, edit_config
 
 DEFAULT_APIS_MAX = 16
@@ -42,15 +42,17 @@ def note_automatic(config: Config, number: int | None) -> None:
             file.write_text(f"{number}\n")
 
 
-def fit_apis(config: Config, given: int | None) -> Config:
+def fit_apis(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
     """Give this host the API processes for a start: the `given` number, or the default for the present machine. A
-    number that was given earlier stays, and so do edited sections. Raises as `set_apis`."""
+    number that was given earlier stays, and so do edited sections. A single host that `follows_load` with extra
+    processes has the default 1. Raises as `set_apis`."""
     if given is not None:
         config = set_apis(config, given)
         note_automatic(config, None)
         return config
     with suppress(OSError, ValueError, TrilithError):  # not automatic, or the host cannot change its files
-        noted, wanted = int((config.shown(config.run) / AUTOMATIC_FILE).read_text()), default_apis()
+        noted = int((config.shown(config.run) / AUTOMATIC_FILE).read_text())
+        wanted = 1 if follows_load and not is_open_to_hosts(config) else default_apis()
         own = local_nodes_only(config).api if noted != wanted else ()
         if len(own) == noted and len({replace(api, name="") for api in own}) == 1:
             config = set_apis(config, wanted)

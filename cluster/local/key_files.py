@@ -30,6 +30,9 @@ and clients need time to change (chosen)."""
 LOAD_S = 60.0
 """How long a command waits for the API processes, which check the files every 2 s (chosen)."""
 
+EXTRA_MARK = "+"
+"""An extra process notes its keys under the name of its node, this mark, and its number."""
+
 _ACCEPTED_MAX = 16
 """The most secrets of the root key that are accepted at the same time (chosen)."""
 
@@ -106,7 +109,9 @@ def wait_until_loaded(config: Config) -> None:
 def apis_with_other_keys(config: Config) -> list[str]:
     """The API processes of this host that do not use the present files yet."""
     present = versions(config)
-    return [node.name for node in config.api if not _uses(config, node.name, present)]
+    extras = [file.stem for file in config.path(config.run).glob(f"*{EXTRA_MARK}*.keys")]
+    late = {name.partition(EXTRA_MARK)[0] for name in extras if not _uses(config, name, present)}
+    return [node.name for node in config.api if node.name in late or not _uses(config, node.name, present)]
 
 
 def _uses(config: Config, name: str, wanted: Versions) -> bool:

@@ -34,6 +34,7 @@ class LogPipe:
         self._file: Callable[[], Path] = Path
         self._show: Callable[[bytes], None] | None = None
         self._busy: set[Path] = set()
+        self._batch_s = _BATCH_S
         self._flushing = trio.Lock()
         self._is_open = trio.Event()
 
@@ -73,6 +74,8 @@ class LogPipe:
         async with self._flushing:
             with suppress(BlockingIOError):
                 new = os.read(self._ends[0], _PIPE_BYTES) if self._ends else b""
+                # Several busy processes may share the pipe, so the pause is shortened until they fill a quarter.
+                self._batch_s = min(_BATCH_S, self._batch_s * min(2, _PIPE_BYTES / 4 / (1 + len(new))) + 0.001)
                 self._tail = (self._tail + new)[-_TAIL_BYTES:]
                 if new and self._show:
                     self._show(new)
@@ -89,7 +92,7 @@ class LogPipe:
             if not self._pending:
                 await readable(self._ends[0])
             await self.flush()
-            await trio.sleep(_BATCH_S)
+            await trio.sleep(self._batch_s)
 
     def _append(self, file: Path, lines: bytes) -> None:
         self._busy.add(file)

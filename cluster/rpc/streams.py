@@ -501,9 +501,14 @@ class TlsConnection(Connection):
 
 
 def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
-    """The connection on a TCP socket that trio has opened or accepted."""
-    stream.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
-    sock = socket.socket(fileno=stream.socket.detach())
+    """The connection on a TCP socket that trio has opened."""
+    return tcp_connection(socket.socket(fileno=stream.socket.detach()), tls, peer)
+
+
+def tcp_connection(sock: socket.socket, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
+    """The connection on a TCP socket."""
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)
     return Connection(sock) if tls is None else TlsConnection(sock, tls, peer)
 
 

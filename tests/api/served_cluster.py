@@ -8,7 +8,7 @@ import trio
 
 from api.client.endpoint import Access
 from api.server.server import serve
-from api.server.sockets import TlsListener, bind
+from api.server.sockets import Listener, bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 
@@ -21,9 +21,7 @@ async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> 
     stopping = trio.Event()
     start = partial(serve, stopping=stopping, graceful_s=5)
     async with trio.open_nursery() as nursery:
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
-        if tls is not None:
-            listener = TlsListener(listener, tls)
+        listener = Listener(bound, tls)
         if operator:
             await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
         else:

@@ -70,7 +70,7 @@ from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, rest_bytes, shortage
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
-from cluster.process import find_process, leaves, read_pid
+from cluster.process import EXTRAS_VARIABLE, find_process, leaves, read_pid
 from cluster.work_folder import is_supervised, is_work_folder, live_folder
 
 _STATUS_S = 10.0  # how long `down` waits for the status (chosen)
@@ -268,8 +268,10 @@ def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foregro
     folder = folders.base
     if change := pending_change(stored := load(folder / FILE_NAME)):
         apply_change(stored, change)
-    whole = _config(folder, shape)
+    follows_load = folders.is_server and shape["apis"] is None
+    whole = _config(folder, shape, follows_load=follows_load)
     config = local_nodes_only(whole)
+    os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
     refuse_unfinished_takeover(whole)
     if whole.is_taking_over:  # lifecycle rules would delete what a repeated copy then misses
         config = msgspec.structs.replace(config, steward=())
@@ -382,7 +384,7 @@ def _without_steward(config: Config) -> str:
     )
 
 
-def _config(folder: Path, shape: dict[str, Any]) -> Config:
+def _config(folder: Path, shape: dict[str, Any], *, follows_load: bool = False) -> Config:
     """Load the configuration.
 
     Ports, listen addresses and the number of API processes may differ at each start, and chunk daemons may be added.
@@ -402,7 +404,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if shape.get("transport") not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
-    config = fit_apis(config, shape["apis"])
+    config = fit_apis(config, shape["apis"], follows_load=follows_load)
     apis = tuple(
         msgspec.structs.replace(
             api,

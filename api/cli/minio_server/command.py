@@ -289,7 +289,7 @@ def _create(given: dict[str, Any], found: FolderSet, **fields: Any) -> None:
         return
     disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
     spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    shape = shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks))
+    shape = shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks), apis=1)
     note_automatic(create(folders[0], shape, forks=True, **fields), None if given.get("apis") else shape.apis)
 
 

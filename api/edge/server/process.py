@@ -35,7 +35,7 @@ from api.server.forwarded import TrustedProxies
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
-from api.server.sockets import BatchListener, Listener, TlsListener, address_of
+from api.server.sockets import Listener, address_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify
@@ -129,14 +129,13 @@ async def _serve(
     origin = TrustedProxies(settings.trusted_proxies).origin
     places = Places(limits, idle=lambda: len(connections.stalls))
     port = new_port(route, errors, places=places, origin=origin, counters=counters)
-    plain = BatchListener(settings.port)
-    listener: Listener = plain if settings.tls is None else TlsListener(plain, settings.tls)
+    listener = Listener(settings.port, settings.tls)
     start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=GRACEFUL_S)
     async with trio.open_nursery() as serving:
         await serving.start(start, port, [listener], connections)
         urls = {"url": f"{'http' if settings.tls is None else 'https'}://{address_of(settings.port)}"}
         if settings.metrics_port is not None:
-            listeners = [BatchListener(settings.metrics_port)]
+            listeners = [Listener(settings.metrics_port)]
             await serving.start(start, new_port(monitor, errors), listeners, Connections(limits, errors))
             urls["metrics"] = f"http://{address_of(settings.metrics_port)}/metrics"
         _log.info("ready", **urls, cached_bytes=settings.store.used_bytes, pid=os.getpid())

@@ -65,6 +65,8 @@ def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]
     processes = [process for process in found.values() if process is not None]
     versions = {(one.name, one.version): 1 for one in processes}
     yield from _series("trilith_build_info", "Version of the program.", ("version",), versions)
+    extras = {(one.name,): len(one.extra_pids) for one in processes}
+    yield from _series("trilith_api_extra_processes", "Processes that it has started under load.", (), extras)
     yield from of_requests({process.name: process.requests for process in processes})
     ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
     yield from gauges(("process", "port"), _PORTS, ports)

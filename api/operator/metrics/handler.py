@@ -116,7 +116,7 @@ class Metrics:
         class Found(Collector):
             def collect(_self) -> Iterator[Metric]:  # noqa: N805 - the handler is `self`
                 yield from families.of_processes(processes)
-                yield from families.of_host(host.processes(self._config, self._name))
+                yield from families.of_host(host.processes(self._config, self._name, processes[self._name]))
                 for table in tables:
                     yield from families.gauges(*table)
 

@@ -5,10 +5,12 @@ Source: proc(5). These functions block, so call them in a thread.
 
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
+from api.operator.metrics.process import ProcessMetrics
 from cluster.config import Config
 from cluster.process import read_pid
 
@@ -29,19 +31,31 @@ class ProcessFacts:
     started_s: float
 
 
-def processes(config: Config, own_name: str) -> Iterator[ProcessFacts]:
-    """The processes of the cluster on this host.
+def processes(config: Config, own_name: str, own: ProcessMetrics | None) -> Iterator[ProcessFacts]:
+    """The processes of the cluster on this host. The extra processes in `own` count as a part of this node.
 
     A process that `trilith up` did not start has no pid file and is left out, unless it is this process.
     """
     run = config.path(config.run)
     for node in config.nodes:
-        pid = os.getpid() if node.name == own_name else read_pid(run / f"{node.name}.pid")
+        pid = read_pid(run / f"{node.name}.pid") or (os.getpid() if node.name == own_name else None)
         if pid is not None:
             try:
-                yield _process(node.name, Path("/proc", str(pid)))
+                facts = _process(node.name, Path("/proc", str(pid)))
             except (OSError, ValueError):
                 continue  # the process has just ended
+            if node.name != own_name:
+                yield facts
+            elif own is not None:
+                yield _with_extras(facts, own)
+
+
+def _with_extras(facts: ProcessFacts, own: ProcessMetrics) -> ProcessFacts:
+    resident_bytes = facts.resident_bytes
+    for pid in own.extra_pids:
+        with suppress(OSError, ValueError):
+            resident_bytes += _process(facts.name, Path("/proc", str(pid))).resident_bytes
+    return replace(facts, cpu_s=facts.cpu_s + own.extra_cpu_s, resident_bytes=resident_bytes)
 
 
 @cache

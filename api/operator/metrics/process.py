@@ -75,3 +75,7 @@ class ProcessMetrics(msgspec.Struct):
     """The requests that a rate limit has refused, by kind, name and limit."""
     delayed_s: list[tuple[str, str, float]] = []
     """The time that transfers have waited for a rate limit, by kind and name."""
+    extra_pids: list[int] = []
+    """Its extra processes (`api.extras`), which all other fields include."""
+    extra_cpu_s: float = 0.0
+    """The CPU time of its present and former extra processes."""

@@ -7,7 +7,7 @@ its series are missing. When it responds again, its series resume with its own c
 """
 
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -30,6 +30,9 @@ BYTES_MAX = 4 * MIB
 
 _ACCEPT_PAUSE_S = 0.1
 """Pause after the process ran out of file descriptors."""
+
+type ReadMetrics = Callable[[], Awaitable[dict[str, ProcessMetrics | None]]]
+"""As `Siblings.all`."""
 
 _log = get_logger("metrics")
 _encode = msgspec.msgpack.Encoder().encode

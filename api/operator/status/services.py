@@ -43,6 +43,8 @@ def read(survey: Survey, report: Report) -> None:
             report.add("degraded", f"a change of settings is stalled: {text}", "settings", "list")
         else:
             report.add("advice", text)
+    if extras := survey.facts.api.extra_processes:
+        report.add("fact", f"{survey.facts.api.name} serves with {1 + extras} processes, because of its recent load")
     report.measure([_UP], known, service="name", role="role")
     _read_memory(survey, report)
 

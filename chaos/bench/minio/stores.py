@@ -99,7 +99,7 @@ def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:
     def roles() -> dict[str, Servers]:
         files = [file for host in hosts for file in host.config.path(host.config.run).glob("*.pid")]
         return {
-            role: Servers(tuple(pid for file in files if file.name.startswith(prefixes) and (pid := read_pid(file))))
+            role: Servers.with_children([read_pid(file) for file in files if file.name.startswith(prefixes)])
             for role, prefixes in ROLES.items()
         }
 

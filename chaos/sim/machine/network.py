@@ -95,6 +95,11 @@ class End:
         process.held[self] = partial(self.close, process)
         self._holders.add(process)
 
+    def share_with_holders(self, other: "End") -> None:
+        """Share this end with the processes that have another end open."""
+        for process in other._holders:
+            self.share(process)
+
     def is_readable(self) -> bool:
         return bool(self._received or self._has_ended or self.arrivals or self.is_broken)
 

@@ -15,7 +15,7 @@ from itertools import product
 from math import inf
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, NoReturn, Self
+from typing import Any, NoReturn, Self, cast
 
 import trio
 from outcome import Outcome, capture
@@ -50,7 +50,9 @@ class Program:
         self.send_signal = partial(WORLD.send_signal, self.process)
         self.terminate, self.kill = (partial(self.send_signal, one) for one in (signal.SIGTERM, signal.SIGKILL))
         self._stdout = self._stderr = self._stream(options.get("stdout"), self._captured[0])
-        if options.get("stderr") != subprocess.STDOUT:
+        if options.get("stderr") is None and "--node" in WORLD.process.name:  # a role's child inherits its log
+            self._stderr = cast(io.TextIOWrapper, sys.stderr)
+        elif options.get("stderr") != subprocess.STDOUT:
             self._stderr = self._stream(options.get("stderr"), self._captured[1])
         for fd in options.get("pass_fds", ()):
             NETWORK.ends[fd].share(self.process)

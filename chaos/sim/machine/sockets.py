@@ -9,6 +9,7 @@ import socket
 import ssl  # noqa: F401 - it derives a class from the real socket
 import struct
 from collections.abc import Buffer, Callable, Iterable
+from functools import partial
 from math import inf
 from typing import Any, Self
 
@@ -157,7 +158,13 @@ class Socket:
 
     def send_fds(self, parts: Iterable[Buffer], fds: list[int]) -> int:
         assert self.family == socket.AF_UNIX, "files are passed only within a host"
-        return self._once(End.is_writable).send(memoryview(b"".join(parts)), [*map(files.pass_on, fds)])
+        end = self._once(End.is_writable)
+        passed = [partial(int, fd) if fd in NETWORK.ends else files.pass_on(fd) for fd in fds]
+        sent = end.send(memoryview(b"".join(parts)), passed)
+        for fd in fds:
+            if fd in NETWORK.ends and end.peer is not None:
+                NETWORK.ends[fd].share_with_holders(end.peer)
+        return sent
 
     def recv_fds(self, most: int, *_: int) -> tuple[bytes, list[int], int, None]:
         data, passed = self._once(End.is_readable).receive(most)

@@ -7,11 +7,13 @@ excuses the loss of an acknowledged write.
 import posix
 import signal
 import threading
+import time
 from collections.abc import Callable, Sequence
 from itertools import permutations
 from math import inf
 from random import Random
 
+from api.extras import sizing
 from chaos.sim.campaign import FAULT
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive
 from chaos.sim.machine.network import NETWORK
@@ -100,6 +102,14 @@ class Faults:
             self._note("restart", server.host.name)
             WORLD.send_signal(supervisor, signal.SIGTERM)
             WORLD.join(supervisor)
+
+    def busy(self) -> None:
+        """Let the event loops seem to use whole cores for a while, so that an extra API process starts and ends."""
+        began, used_s, seconds = WORLD.now, time.thread_time(), self._rng.uniform(2, 12)
+        self._note("busy", f"for {seconds:.1f} s")
+        replace(sizing, CALM_ROUNDS=2)
+        replace(time, thread_time=lambda: used_s + min(seconds, WORLD.now - began))
+        WORLD.sleep(seconds + self._rng.uniform(0, 6))
 
     def late_deletion(self) -> None:
         """Hold up the threads that delete chunks, while a client stores some of those chunks again."""

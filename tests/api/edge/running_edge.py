@@ -12,7 +12,7 @@ from api.edge.server.process import Settings, run_edge
 from api.origin.token import Token, digest_of, new_secret
 from api.server.exchanges import asgi_send
 from api.server.server import serve
-from api.server.sockets import BatchListener, TlsListener, bind
+from api.server.sockets import Listener, bind
 from cluster.limits import MIB
 from cluster.ports import free_ports
 from metaraft.protocol.commands.edges import AddEdge
@@ -60,8 +60,7 @@ class OriginHost:
     async def _run(self, task_status):
         self._ended, apps = trio.Event(), self._apps
         with trio.CancelScope() as self._scope, bind(self.address, shared=False) as bound:
-            listener = BatchListener(bound)
-            listener = TlsListener(listener, self._tls) if self._tls else listener
+            listener = Listener(bound, self._tls)
             start = partial(serve, "own", self._app, [listener], apps.connections, apps.ids)
             await start(stopping=trio.Event(), graceful_s=0, task_status=task_status)
         self._ended.set()

@@ -17,7 +17,7 @@ from api.server.connection_limits import Connections, ErrorResponse
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import Server, serve
-from api.server.sockets import Listener, TlsListener, bind
+from api.server.sockets import Listener, bind
 from cluster.errors import TrilithError
 from cluster.limits import Limits
 from tests.http_response import HttpResponse
@@ -131,8 +131,7 @@ async def edge(
     stopping = trio.Event()
 
     async with trio.open_nursery() as nursery:
-        plain = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
-        listener: Listener = plain if tls is None else TlsListener(plain, tls)
+        listener = Listener(bound, tls)
         start = partial(serve, stopping=stopping, graceful_s=graceful_s)
         await nursery.start(start, server, app, [listener], connections, ids)
         yield Edge(bound.getsockname()[1], seen, connections, stopping, app)

@@ -341,6 +341,7 @@ async def test_slow_heads_and_idle_connections_are_ended(autojump_clock: trio.te
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connections.watch)
             await Connection(stream, app.serve, connections, request_ids(), stopping).run()
+            stream.close()
             nursery.cancel_scope.cancel()
         assert least <= trio.current_time() - began <= most
         with client:

@@ -15,7 +15,7 @@ from api.server.connection_limits import Connections, tls_context
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
 from api.server.server import serve
-from api.server.sockets import BatchListener, TlsListener, address_of, bind
+from api.server.sockets import Listener, address_of, bind
 from cluster.config import ApiConfig
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
@@ -72,7 +72,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
 
     async with trio.open_nursery() as nursery:
         bound = bind("127.0.0.1:0", shared=False)
-        listener = TlsListener(trio.SocketListener(trio.socket.from_stdlib_socket(bound)), server)
+        listener = Listener(bound, server)
         connections = Connections(limits, in_json)
         start = partial(serve, "own", app, [listener], connections, ids, stopping=stopping, graceful_s=1)
         await nursery.start(start)
@@ -103,7 +103,7 @@ async def test_connections_that_wait_when_the_server_stops_are_served() -> None:
         clients = [socket.create_connection(bound.getsockname()) for _ in range(20)]
         for client in clients[:10]:
             client.sendall(b"GET /objects/a HTTP/1.1\r\nHost: x\r\n\r\n")
-        listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        listener = Listener(bound)
         connections = Connections(limits, in_json)
         async with trio.open_nursery() as nursery:
             stopping.set()
@@ -116,16 +116,9 @@ async def test_connections_that_wait_when_the_server_stops_are_served() -> None:
                 assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
 
 
-async def test_connections_that_wait_are_accepted_before_other_tasks_run() -> None:
+def test_connections_that_wait_are_accepted_in_batches() -> None:
     with bind("127.0.0.1:0", shared=False) as bound, ExitStack() as clients:
         for _ in range(10):
             clients.enter_context(socket.create_connection(bound.getsockname()))
-        async with BatchListener(bound) as listener:
-            streams = [await listener.accept()]
-            with trio.testing.assert_no_checkpoints():
-                streams += [await listener.accept() for _ in range(9)]
-            with trio.move_on_after(0.01) as waiting:
-                await listener.accept()
-            for stream in streams:
-                await stream.aclose()
-    assert waiting.cancelled_caught
+        batches = [[clients.enter_context(one) for one, _ in Listener(bound).arrivals(8)] for _ in range(3)]
+    assert [*map(len, batches)] == [8, 2, 0]

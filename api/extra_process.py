@@ -1,0 +1,194 @@
+"""Runs an extra process (`api.extras`): serves the connections that the first process passes, and reports to it."""
+
+import math
+import os
+import signal
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+
+import structlog
+import trio
+
+from api.app import Apps, compose
+from api.extras.counts import Counts
+from api.extras.messages import OF_PUBLIC_PORT, REPORT_S, Reply, Report, Setup, receive, send
+from api.operator.metrics.process import ProcessMetrics
+from api.operator.metrics.siblings import TIMEOUT_S
+from api.process import GRACEFUL_SHARE, start_services
+from api.server.certificates import Certificate
+from api.server.lifetime import begin_shutdown, tune_process
+from api.server.server import serve
+from api.server.sockets import Arrival, Listener
+from api.workers.worker import run_workers
+from cluster.errors import Refused, TrilithError
+from cluster.exit_codes import RoleExit
+from cluster.identity import load_identity
+from cluster.idle import allow_idling
+from cluster.local.key_files import EXTRA_MARK
+from cluster.local.public import CERTIFICATE, KEY
+from cluster.log import get_logger
+from cluster.memory import memory_budget
+from cluster.outside_proxy import set_proxy
+from cluster.process import release_memory
+from cluster.rpc.catch_up import catch_up
+from cluster.rpc.streams import Connection
+
+_START_S = 30.0
+"""A process that has not reached the metadata by then ends (chosen)."""
+
+_DISKS_S = 3.0
+"""How long a start waits for chunk daemons that do not respond (chosen)."""
+
+_log = get_logger("api")
+
+
+async def run_extra(number: int, channel_fd: int, link_fd: int) -> RoleExit:
+    """Serve until the first process closes the channel of connections, then complete open requests."""
+    structlog.contextvars.bind_contextvars(extra=number)
+    with closing(Connection(socket.socket(fileno=link_fd))) as link:
+        try:
+            setup = await receive(link, Setup)
+            memory_budget.own_bytes = setup.budget_bytes
+            set_proxy(setup.config.outbound)
+            tune_process()
+            extra = _Extra(setup, socket.socket(fileno=channel_fd), link)
+        except trio.BrokenResourceError:
+            return RoleExit.DONE
+        except Refused as error:
+            _log.error("refused_to_start", code=error.code, reason=error.message)
+            return RoleExit.CONFIG
+        await extra.run(number)
+    return RoleExit.DONE
+
+
+class _Channel(Listener):
+    """The connections from the first process. `stop` is called after the last one."""
+
+    public_tls: ssl.SSLContext | None = None
+
+    def __init__(self, channel: socket.socket, tls: ssl.SSLContext | None, stop: Callable[[], None]) -> None:
+        super().__init__(channel, tls)
+        self._stop = stop
+
+    def accept_nowait(self) -> Arrival:
+        origin, passed, _, _ = socket.recv_fds(self.socket, 1, 1)
+        if not origin:
+            self._stop()
+        if not passed:
+            raise BlockingIOError
+        return socket.socket(fileno=passed[0]), self.public_tls if origin == OF_PUBLIC_PORT else self.tls
+
+
+class _Question:
+    """The wish for the node's metrics, which the next report carries if it is `due`."""
+
+    def __init__(self) -> None:
+        self.due, self.answered = trio.Event(), trio.Event()
+        self.metrics: ProcessMetrics | None = None
+
+
+class _Extra:
+    """Raises Refused (BadKeys)."""
+
+    def __init__(self, setup: Setup, channel: socket.socket, link: Connection) -> None:
+        config, node = setup.config, setup.node
+        self._config, self._link = config, link
+        tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
+        self._channel = _Channel(channel, tls, self._stop)
+        self._public_files = [str(config.path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
+        self._apps = apps = _compose(setup)
+        apps.router.admin.read_metrics = self._read_metrics
+        self._stopping, self._asked = trio.Event(), _Question()
+        self._is_terminated = False
+        self._cpu_s = self._loop_cpu_s = 0.0
+
+    async def run(self, number: int) -> None:
+        apps, config, nodes = self._apps, self._config, self._apps.nodes
+        apps.key_updates.name += f"{EXTRA_MARK}{number}"
+        await catch_up(config, nodes.me)
+        async with trio.open_nursery() as services:
+            services.cancel_scope.relative_deadline = _START_S
+            await start_services(services, apps, config, nodes.me)
+            await services.start(apps.key_updates.run, nodes.workers)
+            await apps.process.bucket_made.wait()
+            with trio.move_on_after(_DISKS_S):
+                await nodes.wait_answered()
+            services.cancel_scope.deadline = math.inf
+            services.start_soon(allow_idling, config)
+            services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
+            services.start_soon(apps.limit_requests)
+            services.start_soon(apps.operations.feeds.end_waits, self._stopping)
+            services.start_soon(self._note_signals)
+            services.start_soon(self._keep_reporting)
+            release_memory()
+            port = apps.object, [self._channel], apps.connections, apps.ids
+            await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
+            with trio.move_on_after(1), suppress(TrilithError):
+                await self._read_metrics()  # hands over the last counts
+                await apps.key_uses.report()
+            services.cancel_scope.cancel()
+
+    def _stop(self) -> None:
+        if not self._stopping.is_set():
+            begin_shutdown(self._stopping, self._config.timings.shutdown_s)
+
+    async def _note_signals(self) -> None:
+        """The first process acts on a signal, because connections may be on their way."""
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            async for _ in signals:
+                self._is_terminated = True
+
+    async def _keep_reporting(self) -> None:
+        self._loop_cpu_s = time.thread_time()
+        certificate, key = self._public_files
+        while True:
+            if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240 - as in a handshake
+                with suppress(Refused):  # the first process keeps the connections of that port
+                    self._channel.public_tls = Certificate(certificate, key).context
+            self._asked, asked = _Question(), self._asked
+            with suppress(trio.BrokenResourceError):
+                await send(self._link, self._next_report(wants_metrics=asked.due.is_set()))
+                reply = await receive(self._link, Reply)
+                asked.metrics = reply.metrics
+                if reply.surplus is not None:
+                    self._apps.connections.surplus = reply.surplus
+            asked.answered.set()
+            with trio.move_on_after(REPORT_S):
+                await self._asked.due.wait()
+
+    async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
+        """Report at once, and return the metrics of the whole node."""
+        (asked := self._asked).due.set()
+        with trio.move_on_after(TIMEOUT_S):
+            await asked.answered.wait()
+        return {self._apps.process.name: asked.metrics}
+
+    def _next_report(self, *, wants_metrics: bool) -> Report:
+        apps, cpu_s, loop_cpu_s = self._apps, time.process_time(), time.thread_time()
+        report = Report(
+            metrics=apps.siblings.read(),
+            workers=apps.nodes.workers.encode(),
+            cpu_s=cpu_s - self._cpu_s,
+            loop_cpu_s=loop_cpu_s - self._loop_cpu_s,
+            active=apps.connections.active(),
+            has_public_certificate=self._channel.public_tls is not None,
+            is_dispensable=not apps.connections.open and apps.audit.is_settled,
+            is_terminated=self._is_terminated,
+            wants_metrics=wants_metrics,
+        )
+        Counts(apps.counters, apps.connections, apps.rates).clear()
+        self._cpu_s, self._loop_cpu_s, apps.nodes.workers.unknown_proxy = cpu_s, loop_cpu_s, None
+        return report
+
+
+def _compose(setup: Setup) -> Apps:
+    """The parts of an API process that clients and nodes cannot tell from the first process."""
+    config, name = setup.config, setup.node.name
+    apps = compose(config, name, load_identity(config, name), setup.credentials, setup.cluster_key)
+    apps.nodes.is_extra = True
+    apps.process.ports["object"], apps.process.ports["operator"] = setup.ports
+    apps.process.since -= setup.up_s
+    return apps

@@ -1,0 +1,237 @@
+"""`trilith server` starts extra API processes under load, and ends them at rest.
+
+The processes seem busy while a file exists, so no test depends on the speed of the machine.
+"""
+
+import http.client
+import json
+import os
+import re
+import signal
+import ssl
+import time
+from contextlib import ExitStack, closing, contextmanager
+
+import pytest
+
+from cluster.limits import MIB
+from cluster.local.public import CERTIFICATE, KEY, renew
+from cluster.process import read_pid, start_time
+from tests.load import load_in_threads
+from tests.polling import PATIENCE_S, block_until
+from tests.probe.servers import Server, trilith
+from tests.seeded import random_bytes
+from tests.stored.volumes import ROOT
+
+pytestmark = pytest.mark.probe
+
+HOOK = """
+import os, sys, time
+
+def thread_time(state=[0, 0]):
+    if sizing := sys.modules.get("api.extras.sizing"):
+        sizing.CALM_ROUNDS = 1
+    now = time.monotonic()
+    state[:] = now, state[1] + (now - state[0]) * os.path.exists({flag!r})
+    return state[1]
+
+time.thread_time, os.process_cpu_count = thread_time, lambda: 2
+"""
+
+BEARER = {"authorization": f"Bearer {':'.join(ROOT)}"}
+
+
+class Site(ExitStack):
+    """A server, and clients that never retry."""
+
+    def __init__(self, tmp_path):
+        super().__init__()
+        self.folder, self.flag, self.tls = tmp_path / "data", tmp_path / "busy", None
+
+    def start(self, *options):
+        self.server = self.enter_context(Server(self.folder, *options, new=True))
+
+    def connect(self):
+        kind = http.client.HTTPSConnection if self.tls else http.client.HTTPConnection
+        options = {"context": self.tls} if self.tls else {}
+        return self.enter_context(closing(kind(self.server.url.removeprefix("http://"), timeout=PATIENCE_S, **options)))
+
+    def client(self, name, *, reconnects=False):
+        connection = self.connect()
+
+        def step(number):
+            body = f"{name} {number}".encode() * (1000 if number % 4 == 0 else 1)
+            call(connection, "PUT", name, body)
+            assert call(connection, "GET", name) == body
+            if reconnects:
+                connection.close()
+
+        return step
+
+    def lines(self, event):
+        lines = (self.folder / "run/api-1.log").read_text().split("\n")[:-1]
+        return [one for one in map(json.loads, lines) if one["event"] == event]
+
+    def extra_pid(self):
+        return self.lines("extra_process_started")[-1]["pid"]
+
+    @contextmanager
+    def busy(self):
+        """Under load, once an extra process has taken over a connection that was kept alive."""
+
+        def moved():
+            return sum("extra" in one and "kept" in one["path"] for one in self.lines("request"))
+
+        before = moved()
+        steps = [*(self.client(f"kept-{n}") for n in range(3)), self.client("new", reconnects=True)]
+        with load_in_threads(*steps, pause_s=0.2) as rounds:
+            self.flag.touch()
+            block_until(lambda: moved() > before)
+            yield rounds
+
+    def connection_to_extra(self):
+        def attempt():
+            (connection := self.connect()).request("HEAD", "/buckets/files/objects/new", headers=BEARER)
+            with connection.getresponse() as response:
+                wanted = response.headers["x-request-id"]
+            (line,) = block_until(lambda: [one for one in self.lines("request") if one["request_id"] == wanted])
+            return "extra" in line and connection.sock and connection
+
+        return block_until(attempt)
+
+    def metric(self, pattern):
+        text = self.server._operator("GET", "/metrics").body.decode()
+        return sum(map(float, re.findall(rf"^trilith_{pattern}.* (\S+)$", text, re.MULTILINE)))
+
+
+def call(connection, method, key, body=None):
+    connection.request(method, f"/buckets/files/objects/{key}", body, BEARER)
+    response = connection.getresponse()
+    assert response.status < 300
+    return response.read()
+
+
+@contextmanager
+def open_upload(connection):
+    """An upload that lasts as long as the context."""
+    body = random_bytes(MIB)
+    connection.request("PUT", "/buckets/files/objects/long", body[:-1], BEARER | {"content-length": str(MIB)})
+    yield
+    connection.send(body[-1:])
+    with connection.getresponse() as response:
+        assert (response.status < 300, response.headers["connection"]) == (True, "close")
+
+
+@pytest.fixture
+def real(tmp_path, monkeypatch):
+    with Site(tmp_path) as site:
+        (tmp_path / "sitecustomize.py").write_text(HOOK.format(flag=str(site.flag)))
+        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+        yield site
+
+
+@pytest.fixture
+def simulated(tmp_path):
+    with Site(tmp_path) as site:
+        exec(HOOK.format(flag=str(site.flag)), {})
+        os.environ["MINIO_PROMETHEUS_AUTH_TYPE"] = "public"
+        site.start()
+        yield site
+
+
+@pytest.mark.guarantee
+def test_no_request_fails_while_an_extra_process_comes_and_goes(real, tmp_path):
+    (certs := tmp_path / "certs").mkdir()
+    renew(certs, ["127.0.0.1"])
+    (certs / CERTIFICATE).rename(certs / "public.crt")
+    (certs / KEY).rename(certs / "private.key")
+    real.tls = ssl._create_unverified_context()
+    real.start("--certs-dir", certs)
+    with real.busy():
+        real.flag.unlink()
+        block_until(lambda: real.lines("extra_process_ended"))
+    assert start_time(real.extra_pid()) is None
+    assert not real.lines("extra_process_failed")
+
+
+def test_a_requested_restart_completes_the_requests_of_extra_processes(real):
+    real.start()
+    with real.busy():
+        connection = real.connection_to_extra()
+    with open_upload(connection):
+        os.kill(read_pid(real.folder / "run/api-1.pid"), signal.SIGURG)
+        block_until(lambda: real.lines("stopping"))
+    assert len(call(real.connect(), "GET", "long")) == MIB
+    assert start_time(real.extra_pid()) is None
+    with real.busy():
+        assert not real.lines("extra_process_failed")
+
+
+@pytest.mark.simulated
+def test_status_metrics_and_audit_log_include_the_extra_processes(simulated):
+    site = simulated
+    with site.busy() as rounds:
+        time.sleep(2)
+        status = site.server.status()
+        assert (status["state"], status["api"]["extra_processes"], site.metric("api_extra_processes")) == ("ok", 1, 1)
+        assert [one["name"] for one in status["services"]] == ["api-1", "steward-1"]
+        sent = []
+        for _ in range(20):
+            text = site.server.http("GET", "/minio/v2/metrics/node", key=False).body.decode()
+            sent += map(float, re.findall(r"^minio_s3_traffic_sent_bytes.* (\S+)$", text, re.MULTILINE))
+        assert (sent, len(sent)) == (sorted(sent), 20)
+        block_until(lambda: {"extra" in one for one in site.lines("request") if "/v2/" in one["path"]} == {True, False})
+    site.flag.unlink()
+    time.sleep(60)
+    assert site.metric("api_extra_processes") == 1  # its idle connections have their usual time
+    time.sleep(25)
+    assert (site.server.status()["api"]["extra_processes"], site.metric("api_extra_processes")) == (0, 0)
+    assert site.metric("http_requests_total.*rest:PUT object") == sum(rounds)
+    assert (site.folder / "audit/api-1.jsonl").read_text().count("s3:PutObject") == sum(rounds)
+
+
+@pytest.mark.simulated
+def test_a_long_upload_keeps_its_process(simulated):
+    with simulated.busy():
+        with open_upload(simulated.connection_to_extra()):
+            simulated.flag.unlink()
+            time.sleep(15)
+            assert start_time(simulated.extra_pid())
+        block_until(lambda: simulated.lines("extra_process_ended"))
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM", "SIGSTOP"])
+def test_a_lost_extra_process_is_replaced_without_an_alert(simulated, name):
+    site = simulated
+    with site.busy():
+        counted, lost = site.metric("http_requests_total.*rest:PUT object"), site.extra_pid()
+    os.kill(lost, signal.Signals[name])
+    time.sleep(3 if name == "SIGSTOP" else 0)
+    with load_in_threads(site.client("new", reconnects=True), pause_s=0.5):
+        time.sleep(65 if name == "SIGSTOP" else 2)
+    assert (start_time(lost), site.server.status()["state"]) == (None, "ok")
+    assert site.metric("http_requests_total.*rest:PUT object") > counted
+    with site.busy():
+        assert site.extra_pid() != lost
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM"])
+def test_an_extra_process_completes_its_requests_and_ends_with_the_first(simulated, name):
+    with simulated.busy():
+        connection = simulated.connection_to_extra()
+    with open_upload(connection):
+        os.kill(read_pid(simulated.folder / "run/api-1.pid"), signal.Signals[name])
+        time.sleep(2)
+    block_until(lambda: start_time(simulated.extra_pid()) is None)
+
+
+@pytest.mark.simulated
+def test_a_new_cluster_key_waits_for_the_extra_processes(simulated):
+    with simulated.busy():
+        pid = simulated.extra_pid()
+    os.kill(pid, signal.SIGSTOP)
+    assert "api-1 did not read the new keys" in trilith("cluster-key", "rotate", "--dir", simulated.folder).stdout
+    os.kill(pid, signal.SIGCONT)
+    assert trilith("cluster-key", "rotate", "--dir", simulated.folder).returncode == 0
