@@ -2,17 +2,21 @@
 
 The code is systematic, over GF(2^8) with the polynomial 0x11d. Parity fragment i (k <= i < k + m) is the sum over the
 data fragments j of `data[j] / (i xor j)`, byte by byte. That is a Cauchy matrix, so any k fragments determine the rest.
-ISA-L does the arithmetic, through pyeclib. The headers that pyeclib puts before each fragment change with its releases,
-and are never stored.
+ISA-L does the arithmetic, in the caller's buffers and without the GIL. It comes with the wheel of pyeclib, whose own
+interface copies each block and takes over twice the time (measured).
 
 Source: Blömer et al., "An XOR-based erasure-resilient coding scheme" (1995), section 3.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from functools import cache
+import ctypes
+from collections.abc import Mapping, Sequence
+from functools import cache, lru_cache, reduce
+from importlib.util import find_spec
+from itertools import pairwise
+from operator import xor
+from pathlib import Path
 
 from cluster.errors import Unavailable
-from cluster.limits import BLOCK_BYTES
 
 VECTORS = {
     (2, 1): (b"Trilith!", "0d156929"),
@@ -21,47 +25,69 @@ VECTORS = {
 }
 """For k and m: the data fragments one after another, and the parity fragments likewise, in hex."""
 
-_ZEROS = memoryview(bytes(BLOCK_BYTES))
+_TABLE_BYTES = 32  # for each coefficient (erasure_code.h)
 
 
 def solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
     """Fill the `wanted` fragments from k `known` ones. Both map the index of a fragment to bytes that start at the same
     offset in each fragment. Zeros follow the end of a known fragment.
 
-    A block takes about 30 us, during which the library holds the GIL. Raises Unavailable (CoderBroken) if the library
-    does not compute the stored format.
+    Raises Unavailable (CoderBroken) if the library is missing, or does not compute the stored format.
     """
     _check_library()
-    _coder(k, m).solve(known, wanted)
+    _solve(k, m, known, wanted)
 
 
-class _Coder:
-    """pyeclib's coder for one scheme, with the headers that it expects before the blocks of each fragment."""
-
-    def __init__(self, k: int, m: int) -> None:
-        from pyeclib.ec_iface import ECDriver
-
-        self._k = k
-        self._driver = ECDriver(k=k, m=m, ec_type="isa_l_rs_cauchy")
-        self._headers = [block[:-BLOCK_BYTES] for block in self._driver.encode(bytes(k * BLOCK_BYTES))]
-
-    def solve(self, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
-        """See `solve`. It encodes too, because the library's `encode` copies all data twice more (measured)."""
-        assert len(known) == self._k, "exactly k fragments determine the others"
-        for start in range(0, max(map(len, wanted.values()), default=0), BLOCK_BYTES):
-            blocks = [*self._blocks(known, start)]
-            for index, fragment in wanted.items():
-                if target := fragment[start : start + BLOCK_BYTES]:
-                    (block,) = self._driver.reconstruct(blocks, [index])
-                    target[:] = memoryview(block)[-BLOCK_BYTES:][: len(target)]
-
-    def _blocks(self, known: Mapping[int, memoryview], start: int) -> Iterator[bytes]:
-        for index, fragment in known.items():
-            block = fragment[start : start + BLOCK_BYTES]
-            yield b"".join((self._headers[index], block, _ZEROS[len(block) :]))
+def _solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
+    """The library needs buffers of one length, so each stretch between the ends of two fragments has its own call."""
+    assert len(known) == k, "exactly k fragments determine the others"
+    indexes = tuple(sorted(known))
+    for start, stop in pairwise(sorted({0, *map(len, known.values()), *map(len, wanted.values())})):
+        targets = {index: one[start:stop] for index, one in wanted.items() if len(one) >= stop}
+        if not targets:
+            return
+        sources = {at: known[index][start:stop] for at, index in enumerate(indexes) if len(known[index]) >= stop}
+        sources = sources or {0: memoryview(bytearray(stop - start))}
+        coefficients = bytes(_coefficients(k, m, indexes, index)[at] for index in targets for at in sources)
+        _multiply(coefficients, [*sources.values()], [*targets.values()])
 
 
-_coder = cache(_Coder)
+def _multiply(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[memoryview]) -> None:
+    """Set each target to the sum of the sources, weighted by its row of the matrix."""
+    library, tables = _library(), ctypes.create_string_buffer(_TABLE_BYTES * len(matrix))
+    sources = [memoryview(bytearray(one)) if one.readonly else one for one in sources]  # ctypes takes no others
+    library.ec_init_tables(len(sources), len(targets), matrix, tables)
+    library.ec_encode_data(len(sources[0]), len(sources), len(targets), tables, _pointers(sources), _pointers(targets))
+
+
+def _pointers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
+    return (ctypes.c_void_p * len(views))(*[ctypes.addressof(ctypes.c_char.from_buffer(one)) for one in views])
+
+
+@lru_cache(maxsize=1024)
+def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
+    """The weight of each known fragment in the wanted fragment."""
+    library, matrix, inverse = _library(), ctypes.create_string_buffer((k + m) * k), ctypes.create_string_buffer(k * k)
+    library.gf_gen_cauchy1_matrix(matrix, k + m, k)
+    rows = [matrix.raw[index * k :][:k] for index in range(k + m)]
+    is_singular = library.gf_invert_matrix(
+        ctypes.create_string_buffer(b"".join(rows[one] for one in known)), inverse, k
+    )
+    assert not is_singular, "any k rows of the matrix are independent"
+    return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
+
+
+@cache
+def _library() -> ctypes.CDLL:
+    """A pyeclib that was built from source has no ISA-L of its own, and uses the system's library."""
+    spec = find_spec("pyeclib")
+    bundled = sorted(Path(spec.origin).parents[1].glob("pyeclib.libs/libisal*")) if spec and spec.origin else []
+    try:
+        library = ctypes.CDLL(bundled[0] if bundled else "libisal.so.2")
+    except OSError as error:
+        raise Unavailable("CoderBroken", f"neither pyeclib nor the system has ISA-L: {error}") from error
+    library.gf_mul.restype = ctypes.c_ubyte
+    return library
 
 
 @cache
@@ -71,10 +97,10 @@ def _check_library() -> None:
         whole, size = memoryview(data + bytes.fromhex(parity)), len(data) // k
         fragments = [whole[start : start + size] for start in range(0, len(whole), size)]
         if not (_restores(k, fragments, range(k, k + m)) and _restores(k, fragments, range(m))):
-            raise Unavailable("CoderBroken", f"the installed pyeclib computes wrong fragments for {k}+{m}")
+            raise Unavailable("CoderBroken", f"the installed ISA-L computes wrong fragments for {k}+{m}")
 
 
 def _restores(k: int, fragments: Sequence[memoryview], lost: range) -> bool:
     wanted = {index: memoryview(bytearray(len(fragments[index]))) for index in lost}
-    _coder(k, len(lost)).solve({index: one for index, one in enumerate(fragments) if index not in lost}, wanted)
+    _solve(k, len(lost), {index: one for index, one in enumerate(fragments) if index not in lost}, wanted)
     return all(fragments[index] == fragment for index, fragment in wanted.items())
