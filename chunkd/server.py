@@ -278,6 +278,7 @@ class ChunkServer:
                 loading=loading,
                 is_traced=self._relay.has(messages.TRACE_TOPIC, trio.current_time()),
                 drive_s=store.syncs.usual().drive_s,
+                folder=b"" if state == "failed" else store.cached_folder,
             )
         )
 

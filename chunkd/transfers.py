@@ -7,7 +7,7 @@ buffer or from the client's shared memory. A cancelled request leaves no file be
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 
 import msgspec
@@ -195,13 +195,8 @@ class Transfers:
             if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
                 await self._send(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
                 return
-            with ExitStack() as files:
-                opened = (self._store.open_file_nowait(chunk_name(request, chunk_id)) for chunk_id in body.ahead)
-                more = [None if one is None else files.enter_context(closing(one)) for one in opened]
-                ahead = tuple(None if one is None else messages.GetResponse(one.length, one.hashes) for one in more)
-                await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, True, ahead)))
-                for one in filter(None, [chunk, *more]):
-                    await stream.send_file(one.descriptor)
+            await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, as_file=True)))
+            await stream.send_file(chunk.descriptor)
 
     def get_small_nowait(self, request: Request, reply: Reply) -> None:
         """GET_SMALL of a packed chunk in the page cache. Raises WouldBlock for any other chunk."""

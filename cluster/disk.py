@@ -4,13 +4,14 @@
 substitute a subclass that fails, records calls, or loses unsynced data at a simulated power cut. All other code uses
 the functions of this module, and the linter refuses a sync elsewhere. Methods and functions raise OSError.
 
-Source: man 2 fallocate, fdatasync, flock, preadv2, rename, sync_file_range.
+Source: man 2 fallocate, fdatasync, flock, openat2, preadv2, rename, sync_file_range.
 """
 
 import ctypes
 import errno
 import os
 import stat
+import struct
 import sys
 from collections.abc import Buffer, Sequence
 from pathlib import Path
@@ -33,6 +34,7 @@ _INODES_MIN = 1000
 
 _SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
 _RWF_NOWAIT = 8
+_OPENAT2, _AT_FDCWD, _RESOLVE_CACHED = 437, -100, 0x20  # linux/openat2.h; glibc has no such function
 _PUNCH_HOLE = 3  # linux/falloc.h, with KEEP_SIZE
 
 type Bytes = bytes | memoryview
@@ -151,6 +153,12 @@ class Disk:
         while done < len(view) and (more := os.preadv(fd, [view[done:]], offset + done)):
             done += more
         return done
+
+    def open_nowait(self, path: bytes) -> int:
+        """Open a file for reading if the kernel has its whole path in memory, and raise BlockingIOError otherwise.
+        Linux before 5.12 raises another OSError."""
+        how = struct.pack("3Q", os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK, 0, _RESOLVE_CACHED)
+        return checked(libc.syscall(_OPENAT2, _AT_FDCWD, path, how, ctypes.c_size_t(len(how))))
 
     def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
         """Read only from the page cache. May return fewer bytes than the file has.

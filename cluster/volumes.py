@@ -77,6 +77,13 @@ def is_in_memory(folder: Path) -> bool:
     return " - tmpfs " in _mounts().get(_mount_id(folder), "")
 
 
+def has_local_cache(folder: Path) -> bool:
+    """Whether the file system is known to open and read cached files without a drive or a server. Blocking."""
+    with suppress(OSError, KeyError):
+        return _mounts()[_mount_id(folder)].partition(" - ")[2].startswith(("ext4 ", "xfs ", "btrfs ", "f2fs "))
+    return False
+
+
 def is_mount_point(folder: Path) -> bool:
     """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
     return _mount_id(folder) != _mount_id(folder / "..")

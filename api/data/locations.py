@@ -4,15 +4,13 @@ Locations are looked up in batches, and again when they are older than `timings.
 scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
 import trio
 
-from api.data.coding.fragments import Shape
 from api.data.segments import Page, Segment, gone
-from chunkd.protocol.files_ahead import Replica
 from cluster.errors import Refused
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Coded, Scheme
@@ -74,17 +72,6 @@ class Locations:
             if (stripe := self._stripes.get((segment.scheme, segment.chunk_id))) is None:
                 return
             yield segment, stripe
-
-    def fragments_from(self, page: Page, number: int, responds: Callable[[bytes], bool]) -> Iterator[Replica]:
-        """The fragments that a page's segments need from this one on, as far as their stripes are known: their data
-        fragments, or the first k on disks that respond if one of those must be decoded."""
-        for segment, stripe in self.stripes_from(page, number):
-            scheme = stripe.scheme
-            step = Shape(scheme, stripe.size).slice_bytes
-            needed = stripe.fragments[segment.offset // step : (segment.offset + segment.length - 1) // step + 1]
-            if not all(any(map(responds, one.holders)) for one in needed):
-                needed = tuple(one for one in stripe.fragments if any(map(responds, one.holders)))[: scheme.k]
-            yield from ((holder, one.fragment_id) for one in needed for holder in one.holders[:1])
 
     async def anywhere(self, segment: Segment) -> Location:
         """The present location of a segment's chunk, under any scheme."""

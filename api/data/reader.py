@@ -1,6 +1,7 @@
 """Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
 
-A small range of one replicated chunk takes one call to its best holder, and needs a `Download` only after a fault.
+Replicas in the page cache of this host are read without their daemon. A small range of any other replica takes one
+call to its best holder. Both kinds of read need a `Download` only after a fault (`api.data.direct_download`).
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
 first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
 fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
@@ -8,7 +9,7 @@ they are not. See `api.data.segments` and `api.data.locations` for the queries t
 slow clients, and `api.data.read_notes` for the replicas that a read does not use.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle
@@ -17,6 +18,7 @@ from typing import Any
 import trio
 
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.data.direct_download import DirectDownload
 from api.data.download import Download, Fetch
 from api.data.frame_sink import FrameSink
 from api.data.frames import FrameReader
@@ -26,14 +28,14 @@ from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
 from api.data.readability import Readability
 from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, fault_of, read_hashes
-from api.data.segments import Pages, Segment, segments
-from api.data.small_download import SmallDownload
+from api.data.segments import Page, Pages, Segment
 from api.data.stripe_reader import StripeReader
 from api.data.stripe_sources import Sources
 from api.data.stripes_ahead import PauseWatch, StripesAhead
-from api.encryption.cipher import ObjectKey, parts_of
-from api.encryption.decryption import Decryption, inline_content
+from api.encryption.cipher import ObjectKey
+from api.encryption.decryption import inline_content
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
@@ -103,8 +105,9 @@ class Reader:
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
 
-        download_from = partial(self._download, self._nursery, found, key, stop, trace_id, again)
-        download = await self._read_small(found, key, start, stop, trace_id, download_from) or download_from(start)
+        pages = self._pages(found, key, start, stop, trace_id)
+        download_from = partial(self._download, self._nursery, found, pages, stop, trace_id, again)
+        download = await self._read_directly(pages, found.bucket.space, trace_id, download_from) or download_from(start)
         try:
             if isinstance(download, Download):
                 await download.begin()
@@ -126,39 +129,36 @@ class Reader:
         hashes = await read_hashes(chunk.chunk_id, location, context)
         return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
-    async def _read_small(
-        self,
-        found: ObjectFound,
-        key: ObjectKey | None,
-        start: int,
-        stop: int,
-        trace_id: str,
-        download_from: Callable[..., Download],
-    ) -> SmallDownload | Download | None:
-        """Read a range by one call, or return the download that takes over after a fault. None: it needs more calls."""
-        body, space, nodes = found.version.body, found.bucket.space, self._nodes
-        if stop - start > SMALL_BYTES or not isinstance(body, Parts) or len(body.parts) != 1:
+    async def _read_directly(
+        self, pages: Pages, space: int, trace_id: str, download_from: Callable[..., Download]
+    ) -> DirectDownload | Download | None:
+        """Begin a read without a task, or return the download that takes over after a fault. None: it needs a task."""
+        page = pages.maybe_whole()
+        if page is None or not page.segments or (node := self._best_holder(page, page.segments[0])) is None:
             return None
-        if len(wanted := segments(body, start, stop)) != 1:
+        chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
+        start, stop = page.start, page.stop
+        may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX  # smaller chunks are in packs
+        is_small = length == stop - start <= SMALL_BYTES
+        if not (may_be_cached or is_small):
             return None
-        chunk_id, offset, length, scheme, chunk_bytes, frames = wanted[0]
-        holders = found.holders.get(chunk_id, ())
-        order = nodes.for_get(holders, nodes.cached_at(chunk_id, chunk_bytes, holders))
-        if not order or frames is not None or isinstance(scheme, Coded):
-            return None
-        decryption = Decryption(found.version, key)
-        decryption.open_part(0, *parts_of(body)[0], body.parts[0].chunks, body.parts[0].seal)
-        loan = await self._buffers.acquire(SMALL_BYTES)
-        node, began = order[0], trio.current_time()
+        loan = self._buffers.maybe_acquire_nowait(PIECE_BYTES) if may_be_cached else None
+        loan = loan or await self._buffers.acquire(SMALL_BYTES)
         try:
-            with nodes.reading(node) as latency:
+            if may_be_cached and (piece := next(more := self._cached_pieces(pages, page, space, loan), None)):
+                return DirectDownload(piece, more, start, stop, loan.keep(), download_from)
+            if not is_small:
+                return None
+            began = trio.current_time()
+            with self._nodes.reading(node) as latency:
                 deadline = began + self._timings.slow_replica_s
                 piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
             if piece is not None:
                 latency.add(trio.current_time() - began)
-                if self.notes.is_due(found.version):
-                    self.notes.add(space, chunk_id, holders)
-                return SmallDownload(decryption.plain(start, piece), stop, loan.keep(), download_from)
+                if self.notes.is_due(pages.version):
+                    self.notes.add(space, chunk_id, page.holders[chunk_id])
+                piece = pages.decryption.plain(start, piece)
+                return DirectDownload(piece, iter(()), start, stop, loan.keep(), download_from)
         except TrilithError as error:
             fault = "slow" if error.code == "DeadlineExceeded" else fault_of(error)
             self._context(space, trace_id).skip(chunk_id, node, fault, error.message)
@@ -167,11 +167,39 @@ class Reader:
             loan.release()
         return None
 
+    def _best_holder(self, page: Page, segment: Segment) -> ChunkClient | None:
+        """None if the segment has no known holder, is coded or is compressed."""
+        if segment.frames is not None or isinstance(segment.scheme, Coded):
+            return None
+        holders = page.holders.get(segment.chunk_id, ())
+        preferred = self._nodes.cached_at(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
+        order = self._nodes.for_get(holders, preferred)
+        return order[0] if order else None
+
+    def _cached_pieces(self, pages: Pages, page: Page, space: int, buffer: Buffer) -> Iterator[memoryview]:
+        """The content of a page, until the page cache lacks a piece or the holders must be looked up again."""
+        at, is_noted, is_encrypted = page.start, self.notes.is_due(pages.version), pages.is_encrypted
+        for segment in page.segments:
+            node = self._best_holder(page, segment)
+            files = None if node is None else node.cached_files
+            if files is None or trio.current_time() > page.read_at + self._timings.renew_s:
+                return
+            chunk_id, offset, end = segment.chunk_id, segment.offset, segment.offset + segment.length
+            if is_noted:
+                self.notes.add(space, chunk_id, page.holders[chunk_id])
+            while offset < end:
+                piece = files.read(space, chunk_id, offset, end - offset, buffer.view, is_encrypted=is_encrypted)
+                if piece is None:
+                    return
+                piece = pages.decryption.plain(at, piece)
+                at, offset = at + len(piece), offset + len(piece)
+                yield piece
+
     def _download(
         self,
         nursery: trio.Nursery,
         found: ObjectFound,
-        key: ObjectKey | None,
+        pages: Pages,
         stop: int,
         trace_id: str,
         again: FindAgain | None,
@@ -180,29 +208,28 @@ class Reader:
     ) -> Download:
         async def reopen(offset: int) -> tuple[Pages, Fetch]:
             assert again is not None
-            return self._source(*await again(offset), offset, stop, trace_id)
+            now, key = await again(offset)
+            rest = self._pages(now, key, offset, stop, trace_id)
+            return rest, self._fetch_of(now, rest, trace_id)
 
-        pages, fetch = self._source(found, key, start, stop, trace_id, known_faults)
+        fetch = self._fetch_of(found, pages, trace_id, known_faults)
         return Download(nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
 
-    def _context(self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None) -> ReadContext:
+    def _context(
+        self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None, *, is_encrypted: bool = True
+    ) -> ReadContext:
         on_fault = partial(self._on_fault, space, trace_id)
-        return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {})
+        return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {}, is_encrypted)
 
-    def _source(
-        self,
-        found: ObjectFound,
-        key: ObjectKey | None,
-        start: int,
-        stop: int,
-        trace_id: str,
-        known_faults: dict[bytes, Fault] | None = None,
-    ) -> tuple[Pages, Fetch]:
-        ask, space = partial(self._query, trace_id), found.bucket.space
-        pages = Pages(found, start, stop, ask, trio.current_time, key)
-        locations = Locations(ask, found.stripes, self._timings.renew_s)
-        context = self._context(space, trace_id, known_faults)
-        return pages, partial(self._fetch, pages, locations, context)
+    def _pages(self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str) -> Pages:
+        return Pages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
+
+    def _fetch_of(
+        self, found: ObjectFound, pages: Pages, trace_id: str, known_faults: dict[bytes, Fault] | None = None
+    ) -> Fetch:
+        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        context = self._context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
+        return partial(self._fetch, pages, locations, context)
 
     async def _fetch(
         self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]
@@ -268,14 +295,12 @@ class Reader:
                 at = page.start
                 for number, segment in enumerate(page.segments):
                     location = await locations.of(page, number)
-                    if buffers[0].size >= PIECE_BYTES:  # so the pool of buffers also limits the open files
+                    if buffers[0].size >= PIECE_BYTES:
                         ahead.expect(locations.stripes_from(page, number))
-                        context.ahead.expect(locations.fragments_from(page, number, self._nodes.responds))
                     await read_content(location, segment, at)
                     at += segment.length
         finally:
             ahead.drop()
-            context.ahead.close()
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s

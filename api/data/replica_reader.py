@@ -22,7 +22,6 @@ from api.data.nodes import Nodes
 from api.data.patience import Patience
 from api.data.segments import Segment
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.files_ahead import FilesAhead
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -66,7 +65,7 @@ class ReadContext:
     trace_id: str
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
     known_faults: Mapping[bytes, Fault] = field(default_factory=dict)
-    ahead: FilesAhead = field(default_factory=FilesAhead)
+    is_encrypted: bool = True  # unless the reader knows better
     patience: Patience = field(default_factory=Patience)
 
     def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
@@ -173,12 +172,24 @@ class ReplicaReader:
         return self._nodes.for_get(self._holders, preferred)
 
     async def _pass_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
-        await self._read_from(node, sink, patient=patient)
+        if piece := self._read_cached(node):
+            self._received(piece)
+            self._pending = piece
+        else:
+            await self._read_from(node, sink, patient=patient)
         if self._pending is not None:
             piece, self._pending = self._pending, None
             await sink.take(piece)
         if self.offset < self._end:
             await sink.ready()
+
+    def _read_cached(self, node: ChunkClient) -> memoryview | None:
+        if node.cached_files is None:
+            return None
+        context, length = self._context, self._end - self.offset
+        return node.cached_files.read(
+            context.space, self._chunk_id, self.offset, length, self._buffer, is_encrypted=context.is_encrypted
+        )
 
     async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
         """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
@@ -194,7 +205,6 @@ class ReplicaReader:
                     trace_id=self._context.trace_id,
                     space=self._context.space,
                     buffer=self._buffer,
-                    ahead=self._context.ahead,
                     on_bytes=self._context.patience.note_bytes,
                 ) as pieces:
                     first = True

@@ -184,6 +184,13 @@ class Pages:
         self._given.append(self._ahead[0])
         return self._ahead.popleft()
 
+    def maybe_whole(self) -> Page | None:
+        """As the first `next`, if that page has the whole range."""
+        if self._todo or not self._ahead:
+            return None
+        self._given.append(self._ahead[0])
+        return self._ahead.popleft()
+
     def return_to(self, offset: int) -> None:
         """Continue at that byte of the object, which is in one of the last two pages returned, or after them."""
         self._ahead.extendleft(page.rest(offset) for page in reversed(self._given) if page.stop > offset)

@@ -65,10 +65,11 @@ class Sources:
         took_s, most_s = self._context.nodes.first_piece_s, self._context.timings.slow_replica_s * _CONGESTED_SHARE
         return any(took_s.get(disk_id, 0.0) > most_s for disk_id in self.stripe.holders[index])
 
-    def seems_cached(self, index: int) -> bool:
-        """Whether a fragment has a holder on this host, whose page cache had all that the read needed so far."""
-        holders = self._context.nodes.for_get(self.stripe.holders[index])
-        return self._context.ahead.is_cached and any(node.on_this_host for node in holders)
+    def seems_cached(self, index: int, at: int) -> bool:
+        """Whether the page cache of this host has a fragment's byte at this offset."""
+        context, fragment = self._context, self.stripe.fragments[index]
+        files = (node.cached_files for node in context.nodes.for_get(fragment.holders))
+        return any(one is not None and one.has(context.space, fragment.fragment_id, at) for one in files)
 
     async def fill(self, window: Window) -> None:
         """Read k fragments into a window, or into as many of its first blocks as k fragments have in good order."""
@@ -207,7 +208,6 @@ class Sources:
                     trace_id=context.trace_id,
                     space=context.space,
                     buffer=into,
-                    ahead=context.ahead,
                     on_bytes=context.patience.note_bytes,
                 ) as pieces:
                     async for piece in pieces:

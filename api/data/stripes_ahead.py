@@ -2,7 +2,7 @@
 
 Rules:
 * The fragments are fetched together, so a read does not wait for the network and for a disk once per fragment.
-* Fragments in the page cache of this host are left to `chunkd.protocol.files_ahead`, which saves a copy.
+* Fragments in the page cache of this host are not fetched ahead, which saves a copy.
 * A stripe is fetched only while memory is plentiful, and only if it needs no decoding.
 * A stripe with a congested holder is not fetched. More gets gain nothing on a full link, and starve other reads.
 * The memory is given back when the client pauses, and when another task waits for memory.
@@ -109,7 +109,7 @@ class StripesAhead:
                 return
             if number == 0:
                 del ranges[min(ranges)]  # the read streams this fragment, so its first byte waits for no other
-            ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index)}
+            ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index, one[0])}
             if size := sum(stop - start for start, stop in ranges.values()):
                 buffer = self._pool.maybe_acquire_spare(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
                 if buffer is None:

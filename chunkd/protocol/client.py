@@ -13,8 +13,8 @@ import trio
 from outcome import Error, Outcome
 
 from chunkd.protocol import messages
+from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid, whole_blocks
-from chunkd.protocol.files_ahead import FilesAhead
 from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.host_ceiling import Direction, host_ceiling
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
@@ -80,6 +80,9 @@ class ChunkClient:
     stays usable after a cancel.
     """
 
+    cached_files: CachedFiles | None = None
+    """The daemon's files, if its last `status` on the present connection has offered them to this host."""
+
     def __init__(
         self, node: ChunkdConfig, config: Config, me: NodeIdentity, hash_lists: HashLists | None = None
     ) -> None:
@@ -108,6 +111,7 @@ class ChunkClient:
             min(messages.CALL_BYTES_MAX, self._config.limits.frame_bytes_max // 2) if connected else 0
         )
         self._taken_bytes_max = 0
+        self.cached_files = None
         self.on_this_host |= self._channel.is_local
 
     def on_disk(self, disk_id: bytes) -> "ChunkClient":
@@ -270,7 +274,6 @@ class ChunkClient:
         trace_id: str = "",
         space: int = 1,
         buffer: memoryview | None = None,
-        ahead: FilesAhead | None = None,
         background: bool = False,
         on_bytes: OnBytes | None = None,
     ) -> AsyncGenerator[Pieces]:
@@ -289,7 +292,7 @@ class ChunkClient:
             yield Pieces(GivenBytes(data, start), self.name, chunk_id, hashes, buffer, wanted, start + len(data))
             return
         async with self._open(
-            chunk_id, offset, length, deadline, trace_id, space, buffer, ahead, background, on_bytes
+            chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes
         ) as pieces:
             yield pieces
 
@@ -383,11 +386,9 @@ class ChunkClient:
         trace_id: str,
         space: int,
         own: memoryview | None,
-        ahead: FilesAhead | None,
         background: bool,
         on_bytes: OnBytes | None,
     ) -> AsyncGenerator[Pieces]:
-        ahead = ahead or FilesAhead()
         async with AsyncExitStack() as transfer:
 
             async def request(body: messages.GetRequest) -> tuple[TransferStream, messages.GetResponse]:
@@ -397,33 +398,19 @@ class ChunkClient:
                     return stream, await self._response(stream, messages.GetResponse, patient=background)
 
             async def request_rest(start: int) -> Source:
-                ahead.is_cached = False
                 return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0], on_bytes)
 
             known = self._hash_lists.get(chunk_id)
             as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
-            more: tuple[bytes, ...] = ()
-            stream = None
-            source: Source
-            if passed := ahead.take((self.disk_id, chunk_id)):
-                found, source = passed[0], PassedFile(passed[1], request_rest)
-            else:
-                more = ahead.wanted(self.disk_id) if self.on_this_host else ()
-                body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, more, background)
-                stream, found = await request(body)
+            body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, background=background)
+            stream, found = await request(body)
+            source: Source = SentBytes(stream, on_bytes)
+            if found.as_file:
                 with idempotent():
-                    source = (
-                        PassedFile(await stream.receive_file(), request_rest)
-                        if found.as_file
-                        else SentBytes(stream, on_bytes)
-                    )
+                    source = PassedFile(await stream.receive_file(), request_rest)
             unread = 0
             try:
-                if found.as_file and stream is not None:
-                    with idempotent():
-                        for other, opened in zip(more, found.ahead, strict=False):  # an older daemon passes none
-                            if opened is not None:
-                                ahead.keep((self.disk_id, other), opened, await stream.receive_file())
+                if found.as_file:
                     await transfer.aclose()  # others can use the connection
                 until = offset + length
                 whole, hashes = self._checked(chunk_id, known, found, offset, until)
@@ -603,9 +590,13 @@ class ChunkClient:
     ) -> NodeStatus:
         """State of the daemon and its disk. This regular call also closes the connections that no transfer needs."""
         self._pool.close_unused()
-        return await self._call(
+        status = await self._call(
             Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline, trace_id, 1
         )
+        self.cached_files = (
+            CachedFiles(status.folder, self._hash_lists) if status.folder and self.on_this_host else None
+        )
+        return status
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
         """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""

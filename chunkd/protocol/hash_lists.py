@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 
+from chunkd.protocol.fingerprints import Fingerprints
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 
@@ -13,10 +14,11 @@ OVERHEAD_BYTES = 352
 
 
 class HashLists:
-    """LRU cache of verified hash lists by chunk id. May be shared by all clients."""
+    """LRU cache of verified hash lists by chunk id, with the `fingerprints` of blocks. May be shared by all clients."""
 
     def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
         self._bytes_max = memory_budget.size(1 / 32, bytes_max)
+        self.fingerprints = Fingerprints(self._bytes_max // 2)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
 

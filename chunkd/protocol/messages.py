@@ -7,8 +7,7 @@ PUT, GET and GET_MANY are transfers, on a connection of their own:
   `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one. If the response
   says `as_file`, the client's shared memory follows in place of the bytes (see `cluster.rpc.shared_memory`).
 * GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
-  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`), and then a file for
-  each entry of its `ahead` that is not None.
+  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
 * GET_MANY: `GetManyRequest`, then a list of `BatchEntry` and the raw bytes of the chunks that were read.
 
 A request with `background`, GET_MANY and the copies wait for the disk's budget (`chunkd.budget`).
@@ -41,9 +40,6 @@ CALL_BYTES_MAX = 256 * KIB
 
 EARLIER_CALL_BYTES_MAX = 128 * KIB
 """A daemon of an earlier release refuses a call with more bytes (BadRequest)."""
-
-AHEAD_MAX = 32
-"""Open files that a reader holds before it needs them (chosen: 64 MiB of a 4+2 object)."""
 
 IDS_MAX = 10_000
 """Chunk ids in one call: 320 KiB."""
@@ -127,25 +123,24 @@ class PutResponse(msgspec.Struct, frozen=True, array_like=True):
 
 class GetRequest(msgspec.Struct, frozen=True, array_like=True):
     """Read a range of a chunk. `length` None: to its end. `with_hashes`: the reader needs the hash list. `as_file`: it
-    prefers the open file to the bytes. `ahead`: further chunks whose open files it wants then."""
+    prefers the open file to the bytes."""
 
     chunk_id: ChunkId
     offset: Count
     length: Count | None
     with_hashes: bool
     as_file: bool = False
-    ahead: Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=AHEAD_MAX)] = ()
+    ahead: ChunkIds = ()  # earlier releases ask for further files here, and do without them
     background: bool = False
 
 
 class GetResponse(msgspec.Struct, frozen=True, array_like=True):
     """The length of the whole chunk and, if requested, its hash list; the client verifies both. `as_file`: the open
-    file follows, and no bytes. `ahead` has the further chunks, and None for each that is not passed."""
+    file follows, and no bytes."""
 
     length: Count
     hashes: bytes
     as_file: bool = False
-    ahead: "tuple[GetResponse | None, ...]" = ()
 
 
 class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -461,3 +456,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """The capacity in bytes, or 0 for the whole drive. None: its release does not report that."""
     drive_s: float = 0.0
     """What its drive needs for a sync (`cluster.waits.UsualSync`); 0: not known."""
+    folder: bytes = b""
+    """Where readers on its host find its files (`chunkd.protocol.cached_files`). Empty if they must ask for each."""

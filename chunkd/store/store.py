@@ -25,6 +25,7 @@ from contextlib import closing, suppress
 from itertools import compress
 from pathlib import Path
 
+from chunkd.protocol.cached_files import offered_folder
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.messages import DiskState, ReplicaFile, Verdict
 from chunkd.store import layout
@@ -90,6 +91,7 @@ class Store:
         self.syncs = SyncTimes()
         self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
+        self.cached_folder = offered_folder(directory)
         self._limits = limits
         self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)
         self.health = health or Health()
@@ -456,9 +458,9 @@ class Store:
 
     def open_nowait(self, name: Name) -> OpenChunk | None:
         """As `open_chunk` without blocking; None: use a thread."""
-        return self.open_file_nowait(name) or self.packs.open_nowait(name)
+        return self._open_file_nowait(name) or self.packs.open_nowait(name)
 
-    def open_file_nowait(self, name: Name) -> FileChunk | None:
+    def _open_file_nowait(self, name: Name) -> FileChunk | None:
         """The file of a recently opened chunk, without blocking.
 
         The directory entry of such a chunk is in the kernel's cache; looking it up costs less than a thread switch.

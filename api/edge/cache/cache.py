@@ -10,12 +10,12 @@ import trio
 from api.edge.cache.download import Download, Sources
 from api.edge.cache.files import block_set
 from api.edge.cache.fills import Counters, Fills
-from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Store
 from api.edge.upstream.hosts import Upstream
 from api.http.ranges import Span
 from api.origin.protocol import References
 from chunkd.protocol.chunk_format import block_count
+from chunkd.protocol.fingerprints import Fingerprints
 from cluster.limits import BLOCK_BYTES, Limits
 from cluster.machine import whole_cores
 from cluster.memory import memory_budget

@@ -20,12 +20,12 @@ import trio
 from api.data.frames import FrameReader
 from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_length
 from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
-from api.edge.cache.fingerprints import Fingerprints
 from api.edge.cache.store import Chunk, Store
 from api.edge.upstream.hosts import Upstream
 from api.http.ranges import Span
 from api.origin.protocol import GetReferences, References, decode, encode
 from chunkd.protocol.chunk_format import block_count
+from chunkd.protocol.fingerprints import Fingerprints
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.log import get_logger

@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from api.edge.cache.fingerprints import FINGERPRINT_BYTES, fingerprints_of
 from chunkd.protocol.chunk_format import (
     DATA_OFFSET,
     HASH_BYTES,
@@ -24,6 +23,7 @@ from chunkd.protocol.chunk_format import (
     hash_blocks,
     invalid,
 )
+from chunkd.protocol.fingerprints import FINGERPRINT_BYTES, fingerprints_of
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES

@@ -30,7 +30,6 @@ _UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows)\b")
 
 _LIBRARIES = (
     "cryptography.x509",
-    "pyeclib.ec_iface",
     "tomlkit",
     "zstandard",
     "_strptime",
@@ -70,6 +69,7 @@ def _modules() -> Iterator[ModuleType]:
 
 def _replace_system_calls() -> None:
     """The product makes these calls through the C library, or on things that all hosts would share."""
+    from chunkd.protocol.cached_files import offered_folder
     from cluster import disk, installed, process, work_folder
     from cluster.rpc.shared_memory import SharedMemory
     from metaraft.rows import lock_table
@@ -77,6 +77,8 @@ def _replace_system_calls() -> None:
 
     replace_everywhere(disk.allocate, files.allocate)
     replace(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=ignore)
+    replace(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
+    replace_everywhere(offered_folder, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7))
     replace(SharedMemory, use_huge_pages=ignore)
     replace_everywhere(process.release_memory, ignore)
     replace_everywhere(installed.guard_imports, ignore)

@@ -21,6 +21,8 @@ DATA = bytes(range(200))
 class ScriptedNode:
     """A chunk daemon that sends DATA up to a byte, and then nothing."""
 
+    cached_files = None
+
     on_this_host = False
     connected = True
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from api.data.small_download import SmallDownload
+from api.data.direct_download import DirectDownload
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from tests.api.chunk_daemons import all_returned, running_daemons
@@ -43,7 +43,7 @@ async def test_a_write_and_a_read_start_no_task(tmp_path):
         trio.lowlevel.add_instrument(spawns := Spawns())
         found = await w.store(data := random_bytes(50_000))
         async with w.reader.open(found, 7, 40_000, trace_id="") as pieces:
-            assert isinstance(pieces, SmallDownload)
+            assert isinstance(pieces, DirectDownload)
             assert [bytes(piece) async for piece in pieces] == [data[7:40_000]]
         assert not [name for name in spawns.names if name.startswith("api.")]
 

@@ -8,11 +8,7 @@ from msgspec.structs import replace
 
 from api.data import stripe_reader
 from api.data.coding.fragments import Shape
-from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.pieces import PassedFile
-from chunkd.transfers import Transfers
-from cluster.disk import Disk
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
@@ -21,7 +17,6 @@ from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
 from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, put_whole, stop
-from tests.descriptors import watch_descriptors
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -216,35 +211,3 @@ async def test_a_read_follows_its_chunk_to_another_scheme_and_ends_if_there_is_n
         collect("new")
         with pytest.raises(Unavailable, match="was deleted"):
             await o.content(found)
-
-
-@pytest.mark.exhaustive
-async def test_a_daemon_passes_all_its_files_of_a_read_at_once_and_none_stays_open(tmp_path, monkeypatch):
-    asked, original = [], Transfers.get
-
-    async def get(self, request, stream):
-        asked.append(self)
-        await original(self, request, stream)
-
-    def copy(file, view, offset):  # tests run on tmpfs, which cannot tell what is cached
-        return Disk().read_into(file._fd, view, DATA_OFFSET + offset) == len(view)
-
-    monkeypatch.setattr(Transfers, "get", get)
-    monkeypatch.setattr(PassedFile, "_copy_cached", copy)
-    monkeypatch.setattr(Disk, "read_nowait", Disk.read_into)
-    monkeypatch.setattr("api.data.read_notes.INTERVAL_S", 3600)  # the verification would open files too
-    monkeypatch.setattr("chunkd.verifier.IDLE_S", 3600)
-    async with coded_operations(tmp_path, slow_replica_s=600) as o:
-        data = random_bytes(3 * CHUNK_BYTES)
-        found, stripes = await put_whole(o, "k", data)
-        assert await read_until_error(o, found, 0, len(data)) == (data, None)
-        assert len(asked) == len({fragment.holders for stripe in stripes for fragment in stripe.fragments[:4]})
-
-        opened = watch_descriptors()
-        async with o.disks.reader.open(found, 0, len(data), trace_id="") as pieces:
-            while len(opened()) < 3:
-                await anext(pieces)
-        await until(opened, lambda files: not files)
-
-        file_of(o, stripes[2].fragments[1]).flip(MIB)
-        assert await read_until_error(o, found, 5, len(data) - 5) == (data[5:-5], None)

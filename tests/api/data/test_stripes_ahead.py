@@ -30,7 +30,7 @@ async def stored(root, size=CHUNK_BYTES + TAIL, slow_replica_s=600):
         found, stripes = await put_whole(o, "k", data)
         await all_returned(o.disks)
         for client in o.disks.clients:
-            client.on_this_host = False
+            client.on_this_host, client.cached_files = False, None
         yield o, data, found, stripes
         await all_returned(o.disks)
 
@@ -66,7 +66,7 @@ async def test_two_stripes_are_requested_before_any_fragment_arrives(tmp_path, g
         assert sorted(ids) == sorted(one.fragment_id for stripe in stripes for one in stripe.fragments[:4])
 
 
-async def test_local_fragments_are_requested_together_once_the_page_cache_has_lacked_one(tmp_path, monkeypatch):
+async def test_local_fragments_are_requested_together_if_the_page_cache_lacks_them(tmp_path, monkeypatch):
     monkeypatch.setattr(PassedFile, "_copy_cached", lambda *_: False)
     async with coded_operations(tmp_path, slow_replica_s=600) as o:
         data, asked, original = random_bytes(CHUNK_BYTES + TAIL), set(), Transfers._open

@@ -9,11 +9,12 @@ import h11
 import pytest
 import trio
 
-from api.edge.cache import files, fills, fingerprints
+from api.edge.cache import files, fills
 from api.http.ranges import Span
 from api.origin import chunks
 from api.origin.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
 from chunkd.protocol.chunk_format import DATA_OFFSET, hash_blocks
+from chunkd.protocol.fingerprints import Fingerprints
 from cluster.disk import Disk
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
@@ -110,7 +111,7 @@ async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeyp
     has_page_cache = verified_by.endswith("thread")
     monkeypatch.setattr(Disk, "read_nowait", lambda _, file, view, at: has_page_cache and os.preadv(file, [view], at))
     if verified_by == "hashes":
-        monkeypatch.setattr(fingerprints, "MEMORY_BYTES_MAX", 0)
+        monkeypatch.setattr(Fingerprints, "add", lambda *_: None)
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await cluster.put("/objects/b", DATA[::-1])
         await edge.get("/objects/b")

@@ -7,10 +7,10 @@ chunks that were used last. A block without one, or with a different one, is ver
 
 import secrets
 from collections import OrderedDict
+from collections.abc import Buffer
 
 from xxhash import xxh3_128_digest
 
-from api.http.messages import Buffer
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
@@ -36,7 +36,8 @@ def fingerprints_of(data: Buffer) -> bytes:
 class Fingerprints:
     """The fingerprints of verified blocks, by chunk."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int = MEMORY_BYTES_MAX) -> None:
+        self._bytes_max = memory_budget.size(1 / 32, bytes_max)
         self._chunks: OrderedDict[bytes, bytearray] = OrderedDict()
         self._bytes = 0
 
@@ -47,7 +48,7 @@ class Fingerprints:
             known = self._chunks[chunk_id] = bytearray(block_count(length) * FINGERPRINT_BYTES)
             self._bytes += _ENTRY_BYTES + len(known)
         known[first * FINGERPRINT_BYTES : first * FINGERPRINT_BYTES + len(fingerprints)] = fingerprints
-        while self._bytes > memory_budget.size(1 / 32, MEMORY_BYTES_MAX):
+        while self._bytes > self._bytes_max:
             self._bytes -= _ENTRY_BYTES + len(self._chunks.popitem(last=False)[1])
 
     def get(self, chunk_id: bytes, first: int, stop: int) -> bytes:

@@ -1,0 +1,93 @@
+"""Reads the chunk files of a daemon on this host from the page cache, without a call to that daemon.
+
+Rules:
+* Nothing here waits for a drive. The file's name, its header and its blocks must all be in the kernel's caches.
+* Each block is verified against the chunk's id after it was copied. So a wrong folder or file yields no bytes.
+* Any failure counts as a miss. The caller then asks the daemon, and that read finds and reports a fault.
+* No file stays open, so a reader keeps neither a deleted chunk nor a mount in use.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from chunkd.protocol.chunk_format import DATA_OFFSET, block_count, cover, decode_header, first_wrong, invalid
+from chunkd.protocol.fingerprints import fingerprints_of
+from chunkd.protocol.hash_lists import HashLists
+from cluster.disk import Disk
+from cluster.errors import Corrupt
+from cluster.limits import BLOCK_BYTES
+from cluster.volumes import has_local_cache
+
+
+def offered_folder(folder: Path) -> bytes:
+    """A disk's path for `CachedFiles`. Empty if its file system, the kernel or a sandbox rules that out. Blocking."""
+    if not has_local_cache(folder):
+        return b""
+    path, disk = bytes(folder.absolute()), Disk()
+    try:
+        with suppress(BlockingIOError):
+            disk.close(disk.open_nowait(path))
+    except OSError:
+        return b""
+    return path
+
+
+class CachedFiles:
+    """The chunk files in the folder of one disk (`chunkd.store.layout`)."""
+
+    def __init__(self, folder: bytes, hash_lists: HashLists) -> None:
+        self._disk = Disk()
+        self._folder = folder
+        self._hash_lists = hash_lists
+
+    def read(
+        self, space: int, chunk_id: bytes, offset: int, length: int, buffer: memoryview, *, is_encrypted: bool
+    ) -> memoryview | None:
+        """As many of a range's first bytes as fit into a buffer of whole blocks, verified. None for a miss.
+
+        Only the hashes protect an encrypted chunk against forgery, so fingerprints never replace its hashes.
+        """
+        try:
+            fd = self._open(space, chunk_id)
+            try:
+                chunk_bytes, hashes = self._hash_lists.get(chunk_id) or self._read_header(fd, chunk_id)
+                start, stop = cover(offset, length, chunk_bytes)
+                blocks = buffer[: stop - start]
+                if offset + length > stop or self._disk.read_nowait(fd, blocks, DATA_OFFSET + start) < len(blocks):
+                    return None
+            finally:
+                self._disk.close(fd)
+        except (OSError, Corrupt):
+            return None
+        first, known = start // BLOCK_BYTES, self._hash_lists.fingerprints
+        found = None if is_encrypted else fingerprints_of(blocks)
+        if found != known.get(chunk_id, first, first + block_count(len(blocks))):
+            if first_wrong(blocks, hashes, first) is not None:
+                return None
+            if found is not None:
+                known.add(chunk_id, chunk_bytes, first, found)
+        return blocks[offset - start : offset - start + length]
+
+    def has(self, space: int, chunk_id: bytes, offset: int) -> bool:
+        """Whether the page cache has one byte of a chunk."""
+        try:
+            fd = self._open(space, chunk_id)
+            try:
+                return self._disk.read_nowait(fd, memoryview(bytearray(1)), DATA_OFFSET + offset) == 1
+            finally:
+                self._disk.close(fd)
+        except OSError:
+            return False
+
+    def _open(self, space: int, chunk_id: bytes) -> int:
+        return self._disk.open_nowait(
+            b"%b/space-%d/%02x/%b" % (self._folder, space, chunk_id[0], chunk_id.hex().encode())
+        )
+
+    def _read_header(self, fd: int, chunk_id: bytes) -> tuple[int, bytes]:
+        header = memoryview(bytearray(DATA_OFFSET))
+        length, hashes = decode_header(bytes(header[: self._disk.read_nowait(fd, header, 0)]))
+        if (reason := invalid(chunk_id, length, hashes)) is not None:
+            raise Corrupt("BadHeader", reason)
+        self._hash_lists.add(chunk_id, length, hashes)
+        return length, hashes
