@@ -21,6 +21,8 @@ PIECE = memoryview(bytes(MIB))
 class Holder:
     """Sends one piece over a shared link, and waits before each block."""
 
+    cached_files = None
+
     def __init__(self, number, link, wait_s):
         self.name = self.disk_id = number
         self._link = link

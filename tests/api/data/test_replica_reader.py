@@ -22,7 +22,6 @@ class ScriptedNode:
     """A chunk daemon that sends DATA up to a byte, and then nothing."""
 
     cached_files = None
-
     on_this_host = False
     connected = True
 
