@@ -52,3 +52,15 @@ async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
         partial(on_loop, trio.lowlevel.reschedule, trio.lowlevel.current_task()),
     )
     return await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)  # type: ignore[no-any-return]
+
+
+async def in_limited_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
+    """As `in_thread`, with a token of the limiter."""
+    if limiter.available_tokens:
+        limiter.acquire_nowait()  # saves a pass through the event loop
+    else:
+        await limiter.acquire()
+    try:
+        return await in_thread(call, *arguments)
+    finally:
+        limiter.release()

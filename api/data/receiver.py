@@ -25,7 +25,7 @@ from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.tasks import in_thread
+from cluster.tasks import in_limited_thread, in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
@@ -171,9 +171,8 @@ class BodyReceiver:
         if inline is None:
             if not self._refs:
                 self._pending.fit(self._size)
-            if self._buffer is not None and self._buffer.size == SMALL_BYTES:
-                await self._cut(self._buffer)()  # a task would cost more than storing so few bytes
-            self._cut_nowait()
+            if self._buffer is not None:
+                await self._cut(self._buffer)()  # the last chunk needs no task
             while self._storing:
                 await self._progress.park()
             if self._failure is not None:  # the wake-up may have come before the failure's cancellation
@@ -296,6 +295,8 @@ class BodyReceiver:
         assert buffer is not None
         self._submitted = stop
         self._digest_until += stop - start
+        if start == stop:
+            return
         if stop - start <= INLINE_BYTES and not self._to_digest and not self._digesting:
             self._digester.update(buffer.view[start:stop])
             self._digested += stop - start
@@ -339,8 +340,7 @@ class BodyReceiver:
             if len(view) <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
-                async with self._shared.threads:
-                    chunk_id, hashes = await in_thread(name_chunk, view)
+                chunk_id, hashes = await in_limited_thread(self._shared.threads, name_chunk, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=self._cached))
             await upload.wait_stored()

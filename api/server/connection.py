@@ -84,6 +84,7 @@ class Connection:
         self._idle = False
         self._had_request = self._is_reused = False
         self._reads_left = 0
+        self._ahead = b""
         self.overdue_at = math.inf
         self.client = self.server = ("", 0)
         self.scheme = "https" if isinstance(stream, TlsConnection) else "http"
@@ -197,23 +198,34 @@ class Connection:
                 return None
             buffer += data
 
-    async def read_on(self) -> bytes:
-        """The next bytes from the client, buffered ones first; b"" at the end."""
+    async def read_on(self, announced: int) -> bytes:
+        """As `read_more`, but buffered bytes come first."""
         if self._buffer:
             data = bytes(self._buffer)
             self._buffer.clear()
             return data
-        return await self.read_more()
+        return await self.read_more(announced)
 
-    async def read_more(self) -> bytes:
-        """The next bytes from the socket; b"" at the end. A fast client is read several times before others run."""
-        data = await self._stream.receive_some(self._stream.read_bytes, at_once=self._reads_left > 0)
-        self._reads_left = (self._reads_left or _READS_IN_A_ROW) - 1 if len(data) == self._stream.read_bytes else 0
+    async def read_more(self, announced: int = 0) -> bytes:
+        """The next bytes from the socket; b"" at the end. The client has `announced` at least so many more."""
+        if self._read_ahead():
+            data, self._ahead = self._ahead, b""
+            return data
+        await self._stream.gather(announced)
+        data = await self._stream.receive_some(self._stream.read_bytes, at_once=True)
+        self._reads_left = _READS_IN_A_ROW - 1 if len(data) == self._stream.read_bytes else 0
         return data
 
     def has_bytes(self) -> bool:
-        """Whether `read_on` will not wait. With TLS, the bytes in the socket may be only a part of a record."""
-        return bool(self._buffer) or (self._reads_left > 0 and not self.tls_version and not self._stream.idle())
+        """Whether `read_on` will not wait. That call must follow."""
+        return bool(self._buffer) or self._read_ahead()
+
+    def _read_ahead(self) -> bool:
+        """Read a fast client several times before other tasks run. Returns whether there are bytes."""
+        if self._reads_left and not self._ahead:
+            self._ahead = self._stream.receive_some_nowait(self._stream.read_bytes)
+            self._reads_left = self._reads_left - 1 if len(self._ahead) == self._stream.read_bytes else 0
+        return bool(self._ahead)
 
     @property
     def buffer(self) -> bytearray:
@@ -295,7 +307,7 @@ class _Exchange:
         return data
 
     async def _piece(self) -> bytes | None:
-        data = await self._connection.read_on()
+        data = await self._connection.read_on(self._left)
         if not data:
             return None
         if len(data) > self._left:
@@ -312,9 +324,12 @@ class _Exchange:
             self.body_read = chunked.done
             if data or chunked.done:
                 return data
-            more = await self._connection.read_more()
+            more = await self._connection.read_more(chunked.left)
             if not more:
                 return None
+            if len(more) < chunked.left:  # the buffer is empty then, and would only add copies
+                chunked.left -= len(more)
+                return more
             buffer += more
 
     def start(self, status: int, headers: Headers, length: int | None) -> None:

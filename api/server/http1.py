@@ -256,11 +256,11 @@ def parse_chunk_line(line: bytes | bytearray) -> int:
 
 
 class Chunked:
-    """Decodes a chunked body from a buffer, piece by piece."""
+    """Decodes a chunked body from a buffer, piece by piece. `left` counts the missing bytes of the present chunk."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._left = 0
+        self.left = 0
         self._closing = False  # the data of a chunk is complete, its CRLF is missing
         self._trailers = False
         self._searched = 0  # bytes of trailers
@@ -269,11 +269,11 @@ class Chunked:
     def take(self, buffer: bytearray) -> bytes:
         """The next bytes of the body; b"" if the buffer has none, or the body is complete. Raises Refused."""
         while not self.done:
-            if self._left:
-                piece = bytes(buffer[: self._left])
-                del buffer[: self._left]
-                self._left -= len(piece)
-                self._closing = not self._left
+            if self.left:
+                piece = bytes(buffer[: self.left])
+                del buffer[: self.left]
+                self.left -= len(piece)
+                self._closing = not self.left
                 return piece
             if self._trailers:
                 self._take_trailers(buffer)
@@ -290,8 +290,8 @@ class Chunked:
                 if len(buffer) >= CHUNK_LINE_BYTES_MAX:
                     raise _bad(f"a chunk's size line is over {CHUNK_LINE_BYTES_MAX} bytes")
                 return b""
-            self._left = parse_chunk_line(buffer[: end + 1])
-            self._trailers = not self._left
+            self.left = parse_chunk_line(buffer[: end + 1])
+            self._trailers = not self.left
             del buffer[: end + 1]
         return b""
 

@@ -44,7 +44,8 @@ _RESET = struct.pack("ii", 1, 0)
 
 _RECORD_BYTES = 16 * 1024
 _FETCH_BYTES = 128 * 1024  # of ciphertext at once; each connection keeps a buffer of the most that it has fetched
-_GATHER_BYTES = 1024 * 1024
+_GATHER_BYTES_MIN = 64 * 1024
+_GATHER_READS = 4
 _GATHER_S = 0.2
 """After this time a reader takes fewer bytes than it wanted to gather, and so sees that a slow link makes progress."""
 
@@ -74,6 +75,7 @@ class Connection:
     """How much a reader should take at once, if it keeps the bytes while it waits."""
 
     _holds_bytes = False  # a read has a result although the socket may not be readable
+    _record_bytes = 0  # at most so many announced bytes have left the socket, but cannot be read yet
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -162,9 +164,36 @@ class Connection:
             except OSError as error:
                 raise trio.BrokenResourceError(str(error)) from error
 
-    def receive_announced(self, view: memoryview) -> Awaitable[int]:
+    async def receive_announced(self, view: memoryview) -> int:
         """As `receive_next`, if the peer is known to send enough to fill `view`."""
-        return self.receive_next(view)
+        await self.gather(len(view))
+        return await self.receive_into(view, waited=True)
+
+    async def gather(self, announced: int) -> None:
+        """Wait for bytes, of which the peer is known to send so many. Many packets then cost one wake-up."""
+        gathered = min(announced - self._record_bytes, _GATHER_READS * self.read_bytes)
+        if self._holds_bytes:
+            await trio.lowlevel.checkpoint()
+        elif gathered < _GATHER_BYTES_MIN or self.passes_files:
+            await self._wait_for_more()
+        else:
+            self._wake_at(gathered)
+            try:
+                with trio.move_on_after(_GATHER_S):
+                    await self._wait_for_more()
+            finally:
+                self._wake_at(1)
+
+    def _wake_at(self, size: int) -> None:
+        if not self.closed:
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
+
+    def receive_some_nowait(self, most: int) -> bytes:
+        """As `receive_nowait`, into new bytes."""
+        try:
+            return self._read_bytes(most)
+        except OSError:
+            return b""
 
     def _read(self, view: memoryview) -> int:
         """As `socket.recv_into`."""
@@ -205,7 +234,7 @@ class Connection:
         while view:
             view = view[await self.send_some(view) :]
 
-    @property
+    @cached_property
     def passes_files(self) -> bool:
         """Whether open files can be passed: both ends are on one host (unix(7), SCM_RIGHTS)."""
         return self.socket.family == socket.AF_UNIX
@@ -324,6 +353,8 @@ class TlsConnection(Connection):
     """
 
     _fetch_bytes = _FETCH_BYTES
+    _record_bytes = 2 * _RECORD_BYTES
+    _tracks_records = True
     _step_bytes = 7 * _RECORD_BYTES  # encrypted at once: it stays in the processor's cache, and fits two large packets
     _TURN_BYTES = 2 * 1024 * 1024  # encrypted by one send, while other tasks wait for about 2 ms
 
@@ -374,22 +405,9 @@ class TlsConnection(Connection):
             raise trio.BrokenResourceError(str(error)) from error
 
     @override
-    async def receive_announced(self, view: memoryview) -> int:
-        """Lets many packets gather, so that they cost one wake-up."""
-        gathered = min(len(view) - 2 * _RECORD_BYTES, _GATHER_BYTES)
-        if gathered < _RECORD_BYTES or self._holds_bytes:
-            return await self.receive_next(view)
-        self._wake_at(gathered)
-        try:
-            with trio.move_on_after(_GATHER_S):
-                await self._wait_for_more()
-        finally:
-            self._wake_at(1)
-        return await self.receive_into(view, waited=True)
-
-    def _wake_at(self, size: int) -> None:
-        if not self.closed:
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
+    def prepare_for_transfers(self) -> None:
+        super().prepare_for_transfers()
+        self._tracks_records = False  # a transfer has its own timeout
 
     @override
     def limit_record_time(self, within_s: float) -> None:
@@ -424,7 +442,8 @@ class TlsConnection(Connection):
         """Receive ciphertext, as `socket.recv_into`."""
         view = _scratch.cipher
         data = view[: self.socket.recv_into(view, self._fetch_bytes)]
-        self._records.feed(data)
+        if self._tracks_records:
+            self._records.feed(data)
         return self._incoming.write(data)
 
     def _decrypt(self, view: memoryview) -> int:

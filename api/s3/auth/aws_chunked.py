@@ -83,9 +83,9 @@ class ChunkedDecoder:
         self._padding = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payload in the next bytes of the body."""
-        pieces: list[bytes] = []
-        position, stop = 0, len(data)
+        """The payload in the next bytes of the body, in at most one piece: each piece costs its reader time."""
+        pieces: list[memoryview] = []
+        view, position, stop = memoryview(data), 0, len(data)
         while position < stop:
             if self._state is _State.HEADER and not self._line and (usual := _USUAL.match(data, position)):
                 position = usual.end()
@@ -95,8 +95,10 @@ class ChunkedDecoder:
                 self._state = _State.HEADER
             elif self._state is _State.DATA:
                 taken = min(self._left, stop - position)
-                piece = data[position : position + taken]  # not a copy if it is all of `data`
+                piece = view[position : position + taken]
                 self._take(piece)
+                if taken == stop:
+                    return [data]
                 pieces.append(piece)
                 position += taken
             elif self._state is _State.DONE:
@@ -104,7 +106,7 @@ class ChunkedDecoder:
                 break
             else:
                 position = self._read_line(data, position)
-        return pieces
+        return [b"".join(pieces)] if pieces else []
 
     def end(self) -> None:
         """Verify the whole after the last byte."""
@@ -115,7 +117,7 @@ class ChunkedDecoder:
 
     # ---- chunks
 
-    def _take(self, piece: bytes) -> None:
+    def _take(self, piece: memoryview) -> None:
         self._received += len(piece)
         self._left -= len(piece)
         if self._form.signed:
