@@ -190,7 +190,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     nodes = Nodes.of(config, me, meta)
     nodes.polls.is_sparing = True
     buffers = BufferPool(limits, wait_s=memory_budget.memory_wait_s(config.timings))
-    writer = Writer(nodes, meta, buffers, config)
+    writer = Writer(nodes, meta, buffers, config, meta.inline_bytes)
     reader = Reader(nodes, meta, buffers, config)
     sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root.account_id)

@@ -16,6 +16,10 @@ BLOCK_BYTES = 64 * KIB
 CHUNK_BYTES = 8 * MIB
 """Largest chunk; objects are split at multiples of this."""
 
+LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
+"""A database above this size and above a quarter of a member's memory takes only contents of up to so many bytes. Such
+a content needs no more room than the rows of a chunk."""
+
 MAP_PERCENT_MAX = 90
 """The share of a member's LMDB map that its rows may fill. The rest is for deletions, which write pages too."""
 
@@ -107,7 +111,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     journal_segment_bytes: int = 64 * MIB
     journal_tail_bytes: int | None = None  # log kept for lagging members; None: follows the size of the database
     journal_cache_bytes: int | None = None  # newest entries, kept in memory; older ones are read from the segments
-    direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself, if the memory allows it
+    direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself
     feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
     scan_rows_max: int = 10_000  # rows scanned by one read call
     snapshot_bytes_per_s: int | None = None  # None: a lagging member gets its snapshot as fast as commits allow

@@ -13,11 +13,12 @@ from api.data.chunk_rows import QUERIED_MAX, Place, batches, read_named, read_ro
 from api.data.nodes import Nodes
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
+from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.tasks import open_tasks
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Assembled, Coded, Parts
+from metaraft.protocol.model import Assembled, Coded, Parts, Version
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.queries.objects import GetObject, GetParts
 from metaraft.protocol.redundancy import redundancy
@@ -37,7 +38,7 @@ type _File = tuple[bytes, bytes]
 
 
 class Readability:
-    """Examines objects. Objects of up to `inline_bytes` are stored in the metadata."""
+    """Examines objects. Objects of up to `inline_bytes` are stored in the metadata, unless that is large."""
 
     def __init__(self, nodes: Nodes, meta: Metadata, inline_bytes: int) -> None:
         self.nodes = nodes
@@ -46,7 +47,11 @@ class Readability:
 
     def needs_disks(self, size: int, etag: str) -> bool:
         """Whether an object may have chunks. One that was uploaded in parts has them at any size."""
-        return size > self._inline_bytes or "-" in etag
+        return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
+
+    def has_chunks(self, version: Version) -> bool:
+        """Whether the source of a `Pair` has chunks. Members of older releases give each an `Inline` body."""
+        return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
 
     async def unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
         """Whether each of the first objects cannot be read now. The result has as many as the time allows, and at least

@@ -11,7 +11,7 @@ Rules:
 * A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
 """
 
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import islice
 
@@ -102,7 +102,16 @@ class Stored:
 class Writer:
     """The writer of one API process. `run` must be running."""
 
-    def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
+    def __init__(
+        self,
+        nodes: Nodes,
+        meta: Metadata,
+        buffers: BufferPool,
+        config: Config,
+        inline_bytes: Callable[[], int] | None = None,
+    ) -> None:
+        """`inline_bytes` returns the limit that takes the place of `limits.inline_bytes`."""
+        self._inline_bytes = inline_bytes or (lambda: config.limits.inline_bytes)
         self._nodes = nodes
         self._buffers = buffers
         self._config = config
@@ -189,7 +198,7 @@ class Writer:
         chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
         if size is not None:
             chunks.fit(size)
-        inline_max = self._config.limits.inline_bytes if inline else -1
+        inline_max = self._inline_bytes() if inline else -1
         attempt = None if key is None else PartAttempt(key, number)
         upload = BodyReceiver(
             self._shared,

@@ -61,7 +61,8 @@ class MemberFacts(msgspec.Struct):
     `refusal` is the code, and `shortage` the description, of its own lack of room.
     `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
     answers at its address. `sync_s` is the usual duration of a sync of its disk.
-    `catch_up` is null unless the member lags far. Its rows fill `database_bytes` of `map_bytes`.
+    `catch_up` is null unless the member lags far. Its rows fill `database_bytes` of `map_bytes`. `page_s` is how long
+    it waits for a page that does not fit into memory, or 0.
     """
 
     name: str
@@ -93,6 +94,7 @@ class MemberFacts(msgspec.Struct):
     catch_up: CatchUp | None = None
     database_bytes: int = 0
     map_bytes: int = 0
+    page_s: float = 0.0
 
     @property
     def drive_fault(self) -> str:

@@ -24,6 +24,7 @@ FAULTS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("failed-sync", "full-drive", "frozen-drive", "cut-first-start", "cut-after-removal"), LAYOUTS),
     "cut-in-compaction": LAYOUTS,
     "busy": (ONE_FOLDER, FOUR_DRIVES),
+    "cold-pages": LAYOUTS,
     **dict.fromkeys(
         ("cut-after-vote", "flipped-bits", "failed-reads", "absent-disk", "emptied"), (FOUR_DRIVES, THREE_HOSTS)
     ),

@@ -14,7 +14,6 @@ from functools import partial
 from math import inf
 from typing import NamedTuple
 
-import lmdb
 import msgspec
 import trio
 from outcome import Outcome
@@ -32,9 +31,12 @@ from metaraft.direct.notices import (
     leader_of_majority,
 )
 from metaraft.protocol.messages import Method, encode
+from metaraft.rows.cold_pages import Readers
 
 PAUSE_S = 1.0
 """How long reads go to the leader after a round has failed (chosen)."""
+
+_NO_DATABASE = 2**63 - 1  # an applied index that no database has, and that lacks no entry
 
 _decode_answers = msgspec.msgpack.Decoder(Answers).decode
 
@@ -44,7 +46,9 @@ class LocalMember(NamedTuple):
 
     channel: Channel
     notice: mmap.mmap
-    database: lmdb.Environment
+    readers: Readers
+    in_use: trio.CancelScope
+    """Cancel it to open the database again."""
 
 
 @dataclass(slots=True)
@@ -100,7 +104,7 @@ class Confirmation:
         self._next, now = Round(), trio.current_time()
         members, notices = self._local()
         applied = max([notice.applied for notice in notices if notice], default=NOT_OFFERED)
-        if now < self._paused_until or (applied == NOT_OFFERED and not current.queries):
+        if now < self._paused_until:
             self._end(current)
             return
         counted = [member.channel for member in members]
@@ -117,7 +121,8 @@ class Confirmation:
         missing = majority - len(calls) - sum([notice.membership != NO_VOTE for notice in known])
         others = [channel for channel in self.channels if channel.connected and channel not in counted]
         others.sort(key=lambda channel: channel is not leader)
-        calls += [(channel, Method.NOTICE, encode(max(applied, 0))) for channel in others[: max(missing, 0)]]
+        about = encode(_NO_DATABASE if applied == NOT_OFFERED else applied)
+        calls += [(channel, Method.NOTICE, about) for channel in others[: max(missing, 0)]]
         self._asked, self._awaited = [call[0] for call in calls], len(calls)
         for channel, method, body in calls:
             if self._running is current:

@@ -6,7 +6,8 @@ has the highest term in which the member has sent a message.
 Suppose that, after a read has arrived, the leader of a term and a majority of its membership show that term and that
 membership. Then no later leader had been elected when the read arrived. So every committed write is from an earlier
 term, or was proposed by this leader. The leader's notice has the keys of the writes that its database still lacks, as a
-set of hashes. None of this depends on a clock.
+set of hashes. It also has the commit index, and any database that has applied this index can answer any query. None of
+this depends on a clock.
 
 A member also sends its notice on request, to a reader on another host that names the applied index of a database there.
 The leader's notice then has the keys of the writes that this database lacks. A reader without a database sends its
@@ -36,11 +37,11 @@ NOT_OFFERED = -1
 QUERIES_MAX = 128
 """Queries in one FIND (chosen: some milliseconds of work)."""
 
-_KEY_BYTES = 128  # a transaction has some dozen writes
+_KEY_BYTES = 1024  # a busy follower lacks some hundred writes
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
-_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBq")
+_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBqq?")
 _CHECKSUM = struct.Struct("<I")
 _RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
 
@@ -53,7 +54,7 @@ class Notice(NamedTuple):
     `membership` is the log index of the membership in force, or `NO_VOTE`. `readable` is True if the member leads and
     the database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
     keys whose writes the database may lack, encoded by `encode_keys`. `majority` is that of the membership. `applied`
-    is the applied index of the database, or `NOT_OFFERED`.
+    is the applied index of the database, or `NOT_OFFERED`. `is_large`: see `metaraft.rows.cold_pages`.
     """
 
     term: int
@@ -63,6 +64,8 @@ class Notice(NamedTuple):
     lacking: bytes
     majority: int
     applied: int
+    commit: int = 0
+    is_large: bool = False
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -97,7 +100,16 @@ class NoticeWriter:
         self._led_term = 0
         self._inherited = 0  # covers the entries of all terms before that one
 
-    def encode(self, status: "CoreStatus", applied: int, unapplied_keys: int, now: float, *, offered: bool) -> bytes:
+    def encode(
+        self,
+        status: "CoreStatus",
+        applied: int,
+        unapplied_keys: int,
+        now: float,
+        *,
+        offered: bool,
+        is_large: bool = False,
+    ) -> bytes:
         """The notice for this state, about a database that has applied this index and may lack these keys."""
         membership = status.membership
         if membership is not self._membership:
@@ -108,7 +120,8 @@ class NoticeWriter:
         readable = status.may_read and applied >= self._inherited
         index = membership.index if votes else NO_VOTE
         lacking, applied = encode_keys(unapplied_keys), applied if offered else NOT_OFFERED
-        return encode_notice(Notice(status.term, index, readable, now, lacking, self._majority, applied))
+        notice = Notice(status.term, index, readable, now, lacking, self._majority, applied, status.commit, is_large)
+        return encode_notice(notice)
 
 
 def key_bit(key: str) -> int:
@@ -168,6 +181,17 @@ def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
             if len(times) >= leader.majority and (at := min(leader.at, times[leader.majority - 1])) > found[1]:
                 found = position, at
     return found
+
+
+def read_index(notices: Sequence[Notice | None], not_before: float) -> int | None:
+    """An index that covers all that was committed before the first notice was read; None if no leader is confirmed."""
+    position = leader_of_majority(notices, not_before)
+    return None if position is None or (leader := notices[position]) is None else leader.commit
+
+
+def has_applied(notice: Notice | None, index: int) -> bool:
+    """Whether the database of this notice may be read for a query with this `read_index`."""
+    return notice is not None and notice.applied >= index
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:

@@ -1,4 +1,4 @@
-"""Finds an object without a step of Raft: in the database of a member on this host, or else in the leader's.
+"""Answers frequent queries without a step of Raft: from the database of a member on this host, or else of another one.
 
 That needs no message if a majority of the members is on this host, and else `metaraft.direct.confirmation`.
 
@@ -6,6 +6,7 @@ Rules:
 * Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
   only if that connection is still open after the notice was read. Otherwise a successor of the member's process may
   have voted since.
+* A listing waits until a database has applied its read index, because it would take the leader milliseconds.
 * In any doubt the reader falls back to a READ: if no leader is confirmed, if a write to the key is not in the
   database yet, if the member runs another program version, and after any error. So a corrupt row is always handled by
   the member.
@@ -16,9 +17,10 @@ import os
 import select
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from math import inf
 from pathlib import Path
+from typing import Any, cast
 
 import lmdb
 import msgspec
@@ -28,25 +30,36 @@ from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
+from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 from metaraft.direct.confirmation import Confirmation, LocalMember, Round
 from metaraft.direct.notices import (
+    NOT_OFFERED,
     NOTICE_BYTES,
     Answer,
     Notice,
     Offer,
     answers_hold,
     decode_notice,
+    has_applied,
     offered_majority,
+    read_index,
     readable_member,
 )
-from metaraft.direct.size_limit import direct_bytes_max
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.messages import SERVICE, Method, encode
-from metaraft.protocol.queries import QueryRequest
-from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting
+from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.objects import FindObjects, GetObject, GetParts, ListObjects, ListVersions
+from metaraft.protocol.queries.quotas import CheckRoom
+from metaraft.protocol.queries.stripes import GetStripes
+from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListUploads
+from metaraft.protocol.retry import decode_answer
 from metaraft.query.objects import get_in_bucket
+from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.lookups import access_changes_since, bucket_row
@@ -59,12 +72,21 @@ HEARTBEATS_MAX = 3
 RETRY_S = 10.0
 """Backoff after a member has refused direct reads, or after its database could not be opened."""
 
-SLOW_S = 0.05
-SLOW_PAUSE_S = 1.0
-"""A direct read that takes longer than `SLOW_S` has waited for the disk, and has blocked all other requests of the
-process. Reads then go to the leader for `SLOW_PAUSE_S` (chosen)."""
+WAIT_S_MAX = 1.5
+"""How long a read waits for cold pages, or for another member (chosen: the leader can still answer in time)."""
+
+SKIPPED_S = 2.0
+"""How long reads avoid a way that has just been too slow (chosen)."""
+
+LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
+
+LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckRoom})
+"""These short queries go to the leader while the database lags."""
+
+type Found = tuple[QueryResult, int, Subjects]
 
 _log = get_logger("direct")
+_decode_found = msgspec.msgpack.Decoder(Answer).decode
 _decode_offer = msgspec.msgpack.Decoder(Offer).decode
 
 
@@ -76,12 +98,13 @@ class DirectReader:
         self._me = me
         self._clock = clock
         self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
-        self._paused_until = -inf
+        self._rows_max = max(1, config.limits.scan_rows_max)
+        self._skipped_until: dict[str, float] = {}  # by member; also when it was last asked for a listing
+        self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []
         self._needs_notices = False  # of other hosts, at the last read
         self._prepared: Round | None = None
-        self._shared_by: object = None
-        self._shared: tuple[bytes | None, int, Subjects] = None, 0, ()
+        self._shared: tuple[object, bytes | None, int, Subjects] = None, None, 0, ()
         self._connections = select.poll()
         self._confirmation = Confirmation(self._local_notices, self._age_s_max, clock)
 
@@ -90,44 +113,125 @@ class DirectReader:
         self._prepared = self._confirmation.join(leader)[0] if self._needs_notices else None
         return self._prepared is not None
 
-    async def get_object(
-        self, query: GetObject, space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
-    ) -> Answer | None:
+    async def read(
+        self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
+    ) -> Found | None:
         """See `Direct`."""
-        now = self._clock()
+        kind = type(query)
+        if not (kind is GetObject or kind in LISTINGS or kind in LOOKUPS):
+            return None
         members, notices = self._local_notices()
         majority = offered_majority(*notices)
         self._needs_notices = majority > len(members)
-        if not majority or now < self._paused_until:
-            return None if leader is None else await self._ask(leader, query, space, known)
-        if self._needs_notices and leader is not None:
+        if type(query) is GetObject and not majority:
+            return None if leader is None else await self._ask_leader(leader, query, space, known)
+        if kind in LOOKUPS and not any(one and has_applied(one, one.commit) for one in notices):
+            return None
+        if (self._needs_notices or not majority) and leader is not None:
             confirmed = self._prepared if prepared and self._prepared else self._confirmation.join(leader)[0]
             await confirmed.ended.wait()
-            members, notices, now = confirmed.members, confirmed.notices, self._clock()
-        position = readable_member(notices, len(members), query.key, now - self._age_s_max)
-        if position is None or members[position] not in self._members:
+            members, notices = confirmed.members, confirmed.notices
+        not_before = self._clock() - self._age_s_max
+        if type(query) is GetObject:
+            at = readable_member(notices, len(members), query.key, not_before)
+            return None if at is None else await self._run(members[at], notices[at], self._get, query, space, known)
+        if (index := read_index(notices, not_before)) is None:
             return None
+        if not (offered := self._offered(index)):
+            return await self._ask_follower(leader, index, query, space, known) if kind in LISTINGS else None
+        if kind in LISTINGS and not has_applied(offered[1], index):
+            await self._read_after(offered[0].channel, index, b"")
+            offered = self._offered(index)
+        if offered is None or not has_applied(offered[1], index):
+            return None
+        return await self._run(*offered, self._answer, query, space, known)
+
+    def _offered(self, index: int) -> tuple[LocalMember, Notice] | None:
+        """The member on this host whose database is best for a read index. The leader comes first, so that only one
+        copy fills the page cache."""
+        local = zip(*self._local_notices(), strict=True)
+        offered = [(member, notice) for member, notice in local if notice and notice.applied != NOT_OFFERED]
+        return max(offered, key=lambda one: (one[1].applied >= index, one[1].readable, one[1].applied), default=None)
+
+    async def _run[*A](
+        self,
+        member: LocalMember,
+        notice: Notice | None,
+        read: Callable[[GapVerifyingReader, *A], Found],
+        *arguments: *A,
+    ) -> Found | None:
+        """Call a function with the rows of a member."""
+        if notice is None or member not in self._members:
+            return None
+        readers = member.readers
+        readers.pages.is_large = notice.is_large
         try:
-            with members[position].database.begin() as transaction:
-                rows = GapVerifyingReader(transaction)
-                # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
-                if (shared_by := (transaction.get(APPLIED_KEY), query.bucket, known)) != self._shared_by:
-                    self._shared = bucket_row(rows, query.bucket), *access_changes_since(rows, known)
-                    self._shared_by = shared_by
-                stored_bucket, revision, changed = self._shared
-                found = encode(get_in_bucket(rows, space, query, stored_bucket)), revision, changed
+            try:
+                found = readers.read_nowait(read, *arguments)
+            except MayBlock:
+                if trio.current_time() < self._threads_from:
+                    return None
+                with trio.fail_after(WAIT_S_MAX):
+                    found = await readers.read_in_thread(read, *arguments)
+                if member not in self._members:
+                    return None
+        except trio.TooSlowError:
+            if readers.is_full:
+                self._threads_from = trio.current_time() + SKIPPED_S
+            return None
+        except lmdb.MapResizedError:
+            member.in_use.cancel()
+            return None
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
-        if (ended := self._clock()) > now + SLOW_S:
-            self._paused_until = ended + SLOW_PAUSE_S
         return None if self._connections.poll(0) else found  # a successor has another lock table, and reuses pages
 
-    async def _ask(self, leader: Channel, query: GetObject, space: int, known: int) -> Answer | None:
+    def _get(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> Found:
+        # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
+        shared, shared_by = self._shared, (rows.get(APPLIED_KEY), query.bucket, known)
+        if shared[0] != shared_by:
+            shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
+        _, stored_bucket, revision, changed = shared
+        return get_in_bucket(rows, space, query, stored_bucket), revision, changed
+
+    def _answer(self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int) -> Found:
+        from metaraft.query.frequent import FREQUENT  # a process at rest does not need it
+
+        return FREQUENT[type(query)](rows, space, query, self._rows_max), *access_changes_since(rows, known)
+
+    async def _ask_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> Found | None:
         """Let the leader read its own database."""
+        if trio.current_time() < self._finds_from:
+            return None
         confirmed, position = self._confirmation.join(leader, encode(QueryRequest(space, query, known)))
         await confirmed.ended.wait()
-        holds = answers_hold(confirmed.notices, query.key, self._clock() - self._age_s_max)
-        return confirmed.answers[position] if holds and position < len(confirmed.answers) else None
+        if not answers_hold(confirmed.notices, query.key, self._clock() - self._age_s_max):
+            return None
+        if not confirmed.answers:  # its database is cold
+            self._finds_from = trio.current_time() + SKIPPED_S
+        return _decoded(confirmed.answers[position]) if position < len(confirmed.answers) else None
+
+    async def _ask_follower(
+        self, leader: Channel | None, index: int, query: Query[Any], space: int, known: int
+    ) -> Found | None:
+        """Let the followers answer in turn."""
+        followers = [channel for channel in self._confirmation.channels if channel.connected and channel is not leader]
+        if not followers:
+            return None
+        follower = min(followers, key=lambda channel: self._skipped_until.get(channel.peer, -inf))
+        response = await self._read_after(follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known)))
+        return _decoded(_decode_found(response)) if response else None
+
+    async def _read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
+        """The response to READ_AFTER; empty after an error."""
+        if (now := trio.current_time()) < self._skipped_until.get(channel.peer, -inf):
+            return b""
+        self._skipped_until[channel.peer] = now
+        try:
+            return await channel.call(Method.READ_AFTER, encode((index, request)), deadline=now + WAIT_S_MAX)
+        except TrilithError:
+            self._skipped_until[channel.peer] = trio.current_time() + SKIPPED_S
+            return b""
 
     def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
         """The members on this host with their notices; none if the process of one has ended."""
@@ -160,16 +264,23 @@ class DirectReader:
             async with pool.open() as stream:
                 await stream.send_request(Method.DIRECT, b"", remaining_s=inf)
                 offer = _decode_offer(await stream.receive_response())
-                with ExitStack() as held:
+                async with AsyncExitStack() as held:
                     notice = held.enter_context(await _receive_notice(stream))
                     held.callback(os.close, table := await stream.receive_file())
-                    opened = await trio.to_thread.run_sync(_open, offer, table, direct_bytes_max(config.limits))
-                    member = LocalMember(channel, notice, held.enter_context(closing(opened)))
+                    opened = await trio.to_thread.run_sync(_open, offer, table)
+                    member = LocalMember(channel, notice, Readers(opened, ColdPages()), trio.CancelScope())
+                    held.push_async_callback(member.readers.aclose)
                     self._connections.register(connection := stream.fileno(), select.POLLIN)
                     held.callback(self._connections.unregister, connection)
                     self._members.append(member)
                     held.callback(self._members.remove, member)
-                    await stream.wait_closed()
+                    with member.in_use:
+                        await stream.wait_closed()
+
+
+def _decoded(answer: Answer) -> Found:
+    encoded, revision, changed = answer
+    return decode_answer(encoded), revision, changed
 
 
 async def _receive_notice(stream: TransferStream) -> mmap.mmap:
@@ -180,7 +291,12 @@ async def _receive_notice(stream: TransferStream) -> mmap.mmap:
         os.close(file)
 
 
-def _open(offer: Offer, table: int, bytes_max: int) -> lmdb.Environment:
+def _map_bytes(offer: Offer) -> int:
+    """The address space for a database, with room to grow."""
+    return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
+
+
+def _open(offer: Offer, table: int) -> lmdb.Environment:
     """Open a member's database to read. Blocking. Raises Refused (NotDirect), OSError, lmdb.Error."""
     if (offer.schema, offer.level) != (SCHEMA, LEVEL):
         raise Refused("NotDirect", "the member runs another version of the program")
@@ -191,7 +307,7 @@ def _open(offer: Offer, table: int, bytes_max: int) -> lmdb.Environment:
     with linked_folder(Path(offer.directory), table) as linked:
         database = lmdb.open(
             str(linked),
-            map_size=bytes_max,
+            map_size=_map_bytes(offer),
             readonly=True,
             create=False,
             readahead=False,

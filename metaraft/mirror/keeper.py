@@ -188,11 +188,11 @@ class MirrorKeeper:
             while True:
                 before = self._stamp, self._disk_states, self._is_paused
                 await self._read_settings()
-                with failing_disk(), self._store.reader() as rows:
-                    self._disk_states = {one.disk_id.hex(): one.state for one in disks_of(rows)}
-                    self._is_paused = is_paused(rows)
-                    self._nodes = {one.node: False for one in disks_of(rows)}
-                    self._nodes |= {one.node: True for one in disks_of(rows) if one.state != "removed"}
+                with failing_disk():
+                    disks, self._is_paused = await self._store.read(lambda rows: ([*disks_of(rows)], is_paused(rows)))
+                self._disk_states = {one.disk_id.hex(): one.state for one in disks}
+                self._nodes = {one.node: False for one in disks}
+                self._nodes |= {one.node: True for one in disks if one.state != "removed"}
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drives()
                 self._decide()
@@ -219,8 +219,7 @@ class MirrorKeeper:
     # ---- decisions
 
     async def _read_settings(self) -> None:
-        with failing_disk():
-            membership = self._store.membership
+        membership = self._store.membership
         occasion = membership.index, trio.current_time() // RESOLVE_S
         # Sealing the setup loads megabytes of modules, and a mirror beside its member is lost together with the setup.
         has_mirror = any(one and self._distance(one.drive) for one in (self._job, self._current))

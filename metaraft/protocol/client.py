@@ -9,14 +9,15 @@ import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from random import Random
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 import trio
 
 from cluster.config import Config
-from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.idle import note_activity, tick
+from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
 from metaraft.protocol.channels import MemberChannels
@@ -26,10 +27,9 @@ from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status, encode
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import QueryRequest
+from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.queries.chunks import ListChunks
 from metaraft.protocol.queries.feeds import WatchFeeds
-from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.retry import (
     Backoff,
     Call,
@@ -107,12 +107,12 @@ class Direct(Protocol):
     def prepare(self, leader: Channel) -> bool:
         """Begin the calls that a read would wait for. Returns whether it needs any."""
 
-    async def get_object(
-        self, query: GetObject, space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
-    ) -> tuple[bytes, int, Subjects] | None:
-        """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
-        or None if the leader must be asked. `leader` is the member that is believed to lead. With `prepared` the read
-        counts as begun at the last call of `prepare`."""
+    async def read(
+        self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
+    ) -> tuple[QueryResult, int, Subjects] | None:
+        """The result, the access revision and what has changed after the revision `known`, read linearizably; or None
+        if the leader must be asked. `leader` is the member that is believed to lead. With `prepared` the read counts
+        as begun at the last call of `prepare`."""
 
     async def follow(self, channel: Channel) -> None:
         """Use the member behind a channel for direct reads whenever that is possible, until cancelled."""
@@ -129,6 +129,7 @@ class MetaClient:
         self._direct = direct
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
         self._known = Members((), spread)
+        self._is_large: dict[int, bool] = {}  # by slot
         self._level = 0  # the highest that a member has reported
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
         self._urgent = 0  # calls in flight, without those that the leader may hold back
@@ -148,6 +149,7 @@ class MetaClient:
         self._known.set_slots(slots)
         for slot in self._channels.keys() - slots:
             self._connections.close(slot)
+            self._is_large.pop(slot, None)
         for member in self.config.member:
             self._connections.connect(member.slot, member.name, dial_address(self.config, member, membership))
 
@@ -179,6 +181,11 @@ class MetaClient:
     def access_changes(self) -> AccessChanges:
         """The changes that led to that access revision, as far as reads have returned them."""
         return self._known.access_changes
+
+    def inline_bytes(self) -> int:
+        """The largest content that a new object should store in the metadata."""
+        configured = self._configured.limits.inline_bytes
+        return min(configured, LARGE_DATABASE_INLINE_BYTES) if any(self._is_large.values()) else configured
 
     async def require_level(self, level: int, what: str) -> None:
         """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable.
@@ -236,6 +243,7 @@ class MetaClient:
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
                 self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
+                self._is_large[slot] = response.is_large
                 await self.learn(response.applied)
                 return response.is_idle
         return False
@@ -320,18 +328,18 @@ class MetaClient:
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
         """Linearizable: the result reflects all that was acknowledged before the call. The one exception is
         `ListChunks.may_lag`. Raises Refused, Unavailable."""
-        if self._direct is not None and type(query) is GetObject:
+        if self._direct is not None:
             leader = self._channels.get(self._known.leader or 0)
             known = self.access_revision
             prepared, self._expected = self._expected == (trace_id, known), None
-            found = await self._direct.get_object(query, space, known, leader, prepared=prepared)
+            found = await self._direct.read(query, space, known, leader, prepared=prepared)
             try:
                 if found is not None:
-                    return cast(A, self._known.result(*found))
-            except Refused as error:
-                if error.code != "NoSuchBucket":  # it may be the alias of a time that the database has not reached
+                    return cast(A, self._known.checked(*found))
+            except TrilithError as error:
+                if error.code not in ("NoSuchBucket", "TimeNotReached"):  # an alias may name a time after these rows
                     raise
-        elif type(query) is ListChunks and query.may_lag:
+        if type(query) is ListChunks and query.may_lag:
             answer = await self._shared.answer(encode(QueryRequest(space, query)), deadline)
             if answer:
                 return cast(A, self._known.result(answer, 0, ()))

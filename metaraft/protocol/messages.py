@@ -52,16 +52,18 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 class Method(enum.IntEnum):
     """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
 
-    Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
-    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may not call COMMIT,
-    READ, READ_AT, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
+    Only members call RAFT, NOTE, REPORT, INTRODUCE and SEND_COMMIT, which have no response, and SNAPSHOT_OFFER,
+    SNAPSHOT_READ and SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may
+    not call COMMIT, READ, READ_AT, READ_AFTER, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
     FIND is a list of encoded `QueryRequest`s for objects, and its response is `metaraft.direct.notices.Answers`.
     SCRUB_MIRROR has no body, and its empty response is sent when the member has verified its mirror.
     The body of READ_AT is an index and an encoded `QueryRequest`. Its response is the `QueryResult`, or empty if the
-    member has not applied that index.
+    member has not applied that index. READ_AFTER has the same body, but the member waits for the index. Its response
+    is a `metaraft.direct.notices.Answer`, or empty for an empty query. SEND_COMMIT has no body, and asks the leader for
+    a heartbeat.
     """
 
     RAFT = 1
@@ -85,6 +87,8 @@ class Method(enum.IntEnum):
     SCRUB_MIRROR = 22
     DIRECT = 23  # callers of 17 would use the lock file beside the database
     READ_AT = 30
+    READ_AFTER = 31
+    SEND_COMMIT = 32
     LOGS = 40
 
 
@@ -213,6 +217,8 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     lacking: dict[int, int] = {}
     slow_sync_s: float = 0.0
     is_idle: bool = False
+    is_large: bool = False
+    """Whether small objects should stay out of its database (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
@@ -382,6 +388,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     processor_s: float = 0.0
     drive_s: float = 0.0
     """The parts of `sync_s` (`cluster.waits.UsualSync`); 0 from an earlier release."""
+    page_s: float = 0.0
+    """How long a page takes that is not cached; 0 unless the database is large and has recently needed some."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -25,7 +25,7 @@ Rules:
 
 import math
 from collections import Counter
-from collections.abc import Buffer, Iterable, Mapping, Sequence
+from collections.abc import Buffer, Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import NamedTuple, Protocol, cast
 
@@ -75,7 +75,7 @@ _RETRYABLE = frozenset(
 """Codes of Unavailable after which another member is tried, or the same one later."""
 
 _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
-_decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
+decode_answer: Callable[[Buffer], QueryResult] = msgspec.msgpack.Decoder(QueryResult).decode
 
 
 class Send(msgspec.Struct, frozen=True, gc=False):
@@ -150,10 +150,13 @@ class Members:
         return self._patience_s if now < self._patience_until else 0.0
 
     def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
+        """As `checked`, for an encoded result."""
+        return self.checked(decode_answer(encoded), access_revision, changed)
+
+    def checked(self, answer: QueryResult, access_revision: int, changed: Subjects) -> QueryResult:
         """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
         if access_revision > self.access_changes.revision:
             self.access_changes = self.access_changes.extended(access_revision, changed)
-        answer = _decode_answer.decode(encoded)
         if isinstance(answer, Failed):
             raise error_of(answer)
         return answer

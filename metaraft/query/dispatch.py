@@ -2,7 +2,6 @@
 read transaction.
 """
 
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -19,7 +18,7 @@ from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots,
 from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
 from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.node_keys import GetNodeKeys
-from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
+from metaraft.protocol.queries.quotas import GetQuotas, ListQuotas
 from metaraft.protocol.queries.rehearsal import Rehearse, Rehearsed
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
 from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
@@ -39,7 +38,6 @@ from metaraft.query import (
     list_uploads,
     named_keys,
     node_keys,
-    objects,
     quotas,
     replication,
     rewrites,
@@ -50,18 +48,12 @@ from metaraft.query.bucket_snapshots import (
     diff_bucket,
     get_snapshots,
     list_snapshot_summaries,
-    list_view_objects,
-    list_view_versions,
 )
+from metaraft.query.frequent import FREQUENT, QueryFunction, in_bucket, or_alias, usage_of
 from metaraft.query.jobs import list_jobs, list_pairs
-from metaraft.query.list_objects import list_objects
-from metaraft.query.list_versions import list_versions
 from metaraft.query.present_time import RowsAtPresent
-from metaraft.query.search import find_objects, find_view_objects
 from metaraft.query.slices import list_shares
-from metaraft.query.stripes import get_stripes, list_codings
-from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
-from metaraft.rows.bucket_snapshots.view import View, view_of_alias
+from metaraft.query.stripes import list_codings
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
@@ -74,13 +66,11 @@ from metaraft.rows.lookups import (
     decode_usage,
     disks_of,
     find_bucket,
-    is_converting,
     rows_below,
     state_of,
 )
 from metaraft.rows.overlay import Overlay
 from metaraft.rows.pause import is_paused
-from metaraft.rows.rewrites import find_progress
 from metaraft.rows.savings import find_saving
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -90,14 +80,12 @@ from metaraft.rows.schema import (
     chunk_key,
     name_key,
     parse_scheme,
-    setting_key,
     space_key,
     successor,
 )
 from metaraft.rows.sign_outs import sign_outs_in_force
 from metaraft.state.machine import rehearse
 
-_SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
 _SPACES = range(1 << 32)
 
 encode = msgspec.msgpack.Encoder().encode
@@ -142,31 +130,12 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) 
     return Answer(encode(found), *access_changes_since(rows, request.access_revision), can_wait, needs_entry)
 
 
-def _usage(rows: Reader, bucket: Bucket) -> Usage:
-    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    return Usage() if row is None else decode_usage(row)
-
-
-def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
-    bucket = find_bucket(rows, query.name)
-    if isinstance(bucket, Failed):
-        view = view_of_alias(rows, space, query.name)
-        if isinstance(view, Failed):
-            return view
-        snapshot = snapshot_at(rows, view.bucket, view.revision)
-        usage = _usage(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
-        return queries.buckets.BucketFound(view.bucket, usage)
-    converting, rewriting = is_converting(rows, bucket), find_progress(rows, bucket)
-    saved_bytes = find_saving(rows, bucket.space, bucket.bucket_id)
-    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), converting, rewriting, saved_bytes)
-
-
 def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
     if query.bucket:
         bucket = find_bucket(rows, query.bucket)
         if isinstance(bucket, Failed):
             return bucket
-        return queries.buckets.UsageFound(_usage(rows, bucket), 0, find_saving(rows, bucket.space, bucket.bucket_id))
+        return queries.buckets.UsageFound(usage_of(rows, bucket), 0, find_saving(rows, bucket.space, bucket.bucket_id))
     size, objects = 0, 0
     owners = space_key(space, Kind.OWNER_USAGE)
     for rows_read, (_, value) in enumerate(rows_below(rows, owners)):
@@ -175,15 +144,6 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
         usage = decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
     return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets, find_saving(rows, space))
-
-
-def _get_bucket_setting(
-    rows: Reader, bucket: Bucket, query: queries.buckets.GetBucketSetting, _rows_max: int
-) -> QueryResult:
-    value = None
-    if 0 < len(query.name) <= _SETTING_NAME_CHARACTERS_MAX:
-        value = rows.get(setting_key(bucket.space, bucket.bucket_id, query.name))
-    return queries.buckets.BucketSettingFound(bucket, value)
 
 
 def _list_buckets(rows: Reader, _space: int, query: queries.buckets.ListBuckets, rows_max: int) -> QueryResult:
@@ -285,40 +245,6 @@ def _rehearse(rows: Reader, space: int, query: Rehearse, rows_max: int) -> Query
     return Rehearsed(result, overlay.written, tuple(overlay.read))
 
 
-def _in_bucket(
-    read: Callable[[Reader, Bucket, Any, int], QueryResult],
-) -> Callable[[Reader, int, Any, int], QueryResult]:
-    """Wrap the function of a query on a bucket: pass the bucket that the query names, or refuse NoSuchBucket."""
-
-    def read_in_bucket(rows: Reader, _space: int, query: Any, rows_max: int) -> QueryResult:
-        bucket = find_bucket(rows, query.bucket)
-        return bucket if isinstance(bucket, Failed) else read(rows, bucket, query, rows_max)
-
-    return read_in_bucket
-
-
-def _or_alias(
-    read: Callable[[Reader, Bucket, Any, int], QueryResult],
-    read_past: Callable[[View, Any, int], QueryResult] | None = None,
-) -> Callable[[Reader, int, Any, int], QueryResult]:
-    """As `_in_bucket`, for a query that may name an alias. Without `read_past`, it reads what the bucket has now."""
-
-    def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
-        bucket = find_bucket(rows, query.bucket)
-        if not isinstance(bucket, Failed):
-            return read(rows, bucket, query, rows_max)
-        view = view_of_alias(rows, space, query.bucket)
-        if isinstance(view, Failed):
-            return view
-        return read(rows, view.bucket, query, rows_max) if read_past is None else read_past(view, query, rows_max)
-
-    return read_in_bucket
-
-
-def _no_uploads(view: View, _query: queries.uploads.ListUploads, _rows_max: int) -> QueryResult:
-    return queries.uploads.UploadsFound(view.bucket, (), (), None)
-
-
 _AT_PRESENT = frozenset(
     {
         queries.backups.ListBackups,
@@ -333,15 +259,10 @@ _AT_PRESENT = frozenset(
 )
 """The queries that report ages, or what is due."""
 
-_FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], QueryResult]] = {
-    queries.buckets.GetBucket: _get_bucket,
-    queries.buckets.GetBucketSetting: _or_alias(_get_bucket_setting),
+_FUNCTIONS: dict[type[Any], QueryFunction] = {
+    **FREQUENT,
     queries.buckets.GetUsage: _get_usage,
     queries.buckets.ListBuckets: _list_buckets,
-    queries.objects.GetObject: objects.get_object,
-    queries.objects.GetParts: objects.get_parts,
-    queries.chunks.GetHolders: objects.get_holders,
-    queries.stripes.GetStripes: get_stripes,
     queries.stripes.ListCodings: list_codings,
     queries.chunks.CountGarbage: chunks.count_garbage,
     queries.chunks.FindOrphans: _find_orphans,
@@ -349,22 +270,16 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], QueryResult]] = {
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,
-    queries.objects.ListObjects: _or_alias(list_objects, list_view_objects),
-    queries.objects.ListVersions: _or_alias(list_versions, list_view_versions),
-    queries.objects.FindObjects: _or_alias(find_objects, find_view_objects),
-    DiffBucket: _in_bucket(diff_bucket),
-    queries.uploads.GetUpload: _in_bucket(list_uploads.get_upload),
-    queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),
-    queries.uploads.ListUploads: _or_alias(list_uploads.list_uploads, _no_uploads),
+    DiffBucket: in_bucket(diff_bucket),
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
-    queries.feeds.GetFeed: _in_bucket(feeds.get_feed),
+    queries.feeds.GetFeed: in_bucket(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
     WatchFeeds: feeds.watch_feeds,
     queries.backups.ListBackups: backups.list_backups,
     queries.edges.ListEdges: edges.list_edges,
     queries.edges.ReadEvictions: edges.read_evictions,
-    queries.lifecycle.GetLifecycle: _or_alias(lifecycle.get_lifecycle),
+    queries.lifecycle.GetLifecycle: or_alias(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.named_keys.GetNamedKey: named_keys.get_named_key,
     queries.named_keys.FindOutdatedKeys: named_keys.find_outdated_keys,
@@ -373,28 +288,27 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], QueryResult]] = {
     queries.users.GetUser: users.get_user,
     queries.users.ListUsers: users.list_users,
     queries.chunks.GetSpace: _get_space,
-    queries.buckets.GetBucketAccess: _or_alias(identities.get_bucket_access),
-    GetSnapshots: _in_bucket(get_snapshots),
+    queries.buckets.GetBucketAccess: or_alias(identities.get_bucket_access),
+    GetSnapshots: in_bucket(get_snapshots),
     ListSnapshotSummaries: list_snapshot_summaries,
     ListJobs: list_jobs,
     ListPairs: list_pairs,
-    queries.inventory.GetInventories: _or_alias(inventory.get_inventories),
+    queries.inventory.GetInventories: or_alias(inventory.get_inventories),
     queries.inventory.ListInventories: inventory.list_inventories,
-    queries.inventory.GetReportFiles: _in_bucket(inventory.get_report_files),
-    GetQuotas: _or_alias(quotas.get_quotas),
-    CheckRoom: _in_bucket(quotas.check_room),
+    queries.inventory.GetReportFiles: in_bucket(inventory.get_report_files),
+    GetQuotas: or_alias(quotas.get_quotas),
     ListQuotas: quotas.list_quotas,
     GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_in_force(rows, query.owner),
     Rehearse: _rehearse,
     ListShares: list_shares,
     ListRewrites: rewrites.list_rewrites,
-    ListQueued: _in_bucket(rewrites.list_queued),
-    GetQueued: _in_bucket(rewrites.get_queued),
-    SurveyBucket: _in_bucket(rewrites.survey_bucket),
+    ListQueued: in_bucket(rewrites.list_queued),
+    GetQueued: in_bucket(rewrites.get_queued),
+    SurveyBucket: in_bucket(rewrites.survey_bucket),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
     GetNodeKeys: node_keys.get_node_keys,
-    GetReplication: _or_alias(replication.get_replication),
+    GetReplication: or_alias(replication.get_replication),
     ListLinks: replication.list_links,
     ListDifferences: replication.list_differences,
     ListBacklog: replication.list_backlog,

@@ -190,6 +190,14 @@ class Core:
         """Messages to the slot cannot be sent; earlier ones may be lost."""
         self._member.connected(slot, False)
 
+    def send_commit(self, slot: int) -> bool:
+        """Let the next step send this leader's commit index to a slot. False: an earlier step has sent it."""
+        peer = self._member.peers.get(slot)
+        if peer is None or peer.sent_commit >= self._member.commit:
+            return False
+        peer.send_now = True
+        return True
+
     def pause(self, slots: Container[int]) -> None:
         """Send these slots only heartbeats, and all others their entries."""
         for slot, peer in self._member.peers.items():

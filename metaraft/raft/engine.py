@@ -326,6 +326,7 @@ class Member(Elector):
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, prev
         peer.sent(self.sequence, prev, prev + len(entries), size, clock.now)
+        peer.sent_commit = self.commit
         self.outbox.post(peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries))
 
     # ---- called by the library

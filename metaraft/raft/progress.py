@@ -52,6 +52,8 @@ class Peer:
         self.probing = True
         self.send_now = True
         """Whether to send it something in this step, if only a heartbeat."""
+        self.sent_commit = 0
+        """The commit index in the last append."""
         self.confirmed = 0
         """Highest number of an append that it responded to in this term."""
         self.responded_at = -math.inf

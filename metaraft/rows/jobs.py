@@ -31,7 +31,7 @@ PAGE_BYTES_MAX = 256 * KIB
 
 decode_job = msgspec.msgpack.Decoder(BucketJob).decode
 _encode = msgspec.msgpack.Encoder().encode
-_NO_BODY = Inline(b"")
+_NO_BODY, _NO_CHUNKS = Inline(b""), Parts(())
 
 
 class Page(NamedTuple):
@@ -81,7 +81,8 @@ def page_of(scope: Scope, source: View, target: View, after: str) -> Page:
         if pair is not None:
             pieces += _pieces(pair.source)
             fields = key, _bare(pair.source), _bare(pair.target)
-            pairs.append(Pair(*fields, unchanged))
+            has_chunks = pair.source is not None and isinstance(pair.source.body, Parts)
+            pairs.append(Pair(key, _bare(pair.source, _NO_CHUNKS) if has_chunks else fields[1], fields[2], unchanged))
             if (size := size + len(_encode(fields))) > PAGE_BYTES_MAX:
                 return Page(tuple(pairs), unchanged, after)
     return Page(tuple(pairs), unchanged, None)
@@ -107,5 +108,5 @@ def _pieces(version: Version | None) -> int:
     return sum(len(part.chunks) for part in version.body.parts)
 
 
-def _bare(version: Version | None) -> Version | None:
-    return version and replace(version, body=_NO_BODY, headers={}, user_metadata={}, checksums={}, replicas=None)
+def _bare(version: Version | None, body: Inline | Parts = _NO_BODY) -> Version | None:
+    return version and replace(version, body=body, headers={}, user_metadata={}, checksums={}, replicas=None)

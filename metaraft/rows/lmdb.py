@@ -29,6 +29,12 @@ DATA_FILE = "data.mdb"
 _MAP_BYTES_MIN = GIB
 """Smallest address space that is worth opening a growing database with (chosen)."""
 
+_READERS_MAX = 8192
+"""Read transactions of all processes of a host. Each that is used takes 64 bytes of the lock table."""
+
+_OWN_READERS_MAX = 126
+"""LMDB's default, for a table on the drive, which no other process uses."""
+
 _SHORT_WRITE = -30772
 """MDB_SHORT_WRITE of LMDB 1.0 (lmdb.h): the disk took some of the bytes, and then was full."""
 
@@ -94,6 +100,7 @@ def open_environment(
                     create=create,
                     readahead=readahead,
                     max_spare_txns=4,
+                    max_readers=_READERS_MAX if through not in (None, directory) else _OWN_READERS_MAX,
                     lib_version=LMDB_MAJOR,
                 )
         except OSError as error:

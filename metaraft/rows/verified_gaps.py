@@ -5,7 +5,9 @@ that it hides would give a false 404, a short listing or an older version. So th
 must be valid and in order, and so must the row that ends a range.
 """
 
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from math import inf
 
 import lmdb
 
@@ -16,13 +18,20 @@ from metaraft.rows.checksums import unseal
 class GapVerifyingReader:
     """`Reader` in one LMDB transaction. Methods raise Corrupt (RowRot, StoreRot)."""
 
-    def __init__(self, txn: "lmdb.Transaction[bytes]") -> None:
+    def __init__(
+        self, txn: "lmdb.Transaction[bytes]", check_at: float = inf, check: Callable[[], float] = lambda: inf
+    ) -> None:
+        """`check` is called before the first lookup after the time `check_at`. It raises, or returns the next time."""
+        self.check_at = check_at
+        self._check = check
         self._txn = txn
         self._get = txn.get
         self._cursor = txn.cursor()
         self._at = b""  # the key of the verified row that the cursor is at, if any
 
     def get(self, key: bytes) -> bytes | None:
+        if time.monotonic() > self.check_at:
+            self.check_at = self._check()
         if (stored := self._get(key)) is not None:
             return unseal(key, stored)
         if self.first(key, key + b"\0") is not None:
@@ -30,6 +39,8 @@ class GapVerifyingReader:
         return None
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        if time.monotonic() > self.check_at:
+            self.check_at = self._check()
         cursor, at, self._at = self._cursor, self._at, b""
         is_next = b"" < at < start and cursor.next() and cursor.key() >= start  # as in most steps of a listing
         if not (is_next or _seek(cursor, start)):
@@ -45,6 +56,8 @@ class GapVerifyingReader:
         if not _seek(cursor := self._txn.cursor(), start):
             return
         for key, stored in cursor:
+            if time.monotonic() > self.check_at:
+                self.check_at = self._check()
             value = unseal(key, stored)
             if key < start:
                 raise _out_of_order(key)

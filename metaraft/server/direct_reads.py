@@ -1,7 +1,7 @@
-"""A member's side of direct reads (`metaraft.direct`): its notice, and the methods DIRECT, NOTICE and FIND.
+"""A member's side of direct reads (`metaraft.direct`): its notice, and the methods that need no step of Raft.
 
 Its database is not offered:
-* while it is too large (`metaraft.direct.size_limit`);
+* while it is larger than `limits.direct_read_bytes_max`;
 * on a file system with a server: a reader would hang with that server, and with it all its other requests;
 * for `SUSPENDED_S` after a reader has died during a read. A corrupt page can do that, and must then meet this member,
   which knows what to do (`metaraft.server.crash_marker`).
@@ -9,7 +9,7 @@ Its database is not offered:
 
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from pathlib import Path
@@ -18,16 +18,16 @@ from typing import Annotated
 import msgspec
 import trio
 
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import SharedMemory
 from metaraft.direct.notices import NOTICE_BYTES, QUERIES_MAX, Answer, Answers, NoticeWriter, Offer
-from metaraft.direct.size_limit import direct_bytes_max
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import QUERY_BYTES_MAX, encode
 from metaraft.raft.core import CoreStatus
+from metaraft.rows.cold_pages import MayBlock
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import LEVEL, SCHEMA
 from metaraft.server.reads import SLICE_S
@@ -37,6 +37,9 @@ from metaraft.storage.filesystem import has_server
 
 SUSPENDED_S = 600.0
 """Far longer than clients retry (chosen)."""
+
+CATCH_UP_S = 0.25
+"""How long a read waits for a database that lags, before it goes to the leader (chosen)."""
 
 _log = get_logger("direct")
 _decode_index = msgspec.msgpack.Decoder(Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]).decode
@@ -59,7 +62,7 @@ class DirectReads:
         self._offering = trio.Lock()
         self._writer = NoticeWriter(slot, incarnation)
         self._callers = callers
-        self._bytes_max = direct_bytes_max(limits)
+        self._bytes_max = limits.direct_read_bytes_max
         self._answer_bytes_max = limits.frame_bytes_max // 2
         self._suspended_until = -inf
         self._notice: SharedMemory | None = None
@@ -72,7 +75,9 @@ class DirectReads:
             return
         now = time.monotonic()
         offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
-        self._notice[:] = self._writer.encode(status, applied, unapplied_keys, now, offered=offered)
+        self._notice[:] = self._writer.encode(
+            status, applied, unapplied_keys, now, offered=offered, is_large=self._store.pages.is_large
+        )
 
     def send_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with a notice about the database on the caller's host. Raises Refused (NotAClient, BadRequest)."""
@@ -82,16 +87,16 @@ class DirectReads:
     def find(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with a notice about this database, and with answers from it. Raises Refused (NotAClient, BadRequest).
 
-        The caller sends unanswered queries again as a READ, which also deals with errors of the database.
+        The caller sends unanswered queries again as a READ, which also deals with cold pages and with errors.
         """
         self._callers.refuse_chunk_daemons(request)
         queries = request.decoded(_decode_queries)
         notice = self._notice_about(ready_loop, ready_loop.applier.applied)
         answers: list[Answer] = []
         room, stop = self._answer_bytes_max, time.perf_counter() + SLICE_S
-        with suppress(TrilithError, OSError):
+        with suppress(TrilithError, OSError, MayBlock):
             for query in queries if ready_loop.leads else ():
-                found = self._store.run_query(query)
+                found = self._store.run_query_nowait(query)
                 if (room := room - len(found.encoded)) < 0:
                     break
                 answers.append((found.encoded, found.access_revision, found.access_changes))
@@ -99,15 +104,28 @@ class DirectReads:
                     break
         reply.ok(encode(Answers(notice, answers)))
 
-    def read_at(self, request: Request, reply: Reply) -> None:
+    async def read_at(self, request: Request) -> bytes:
         """Answer a query if this database is recent enough (`metaraft.protocol.shared_reads`). Raises as `find`."""
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decoded(_decode_read_at)
-        answer = b""
         with suppress(TrilithError, OSError):
             if self._store.applied >= index:
-                answer = self._store.run_query(query).encoded
-        reply.ok(answer)
+                return (await self._store.read(self._store.answer, query)).encoded
+        return b""
+
+    async def read_after(self, ready_loop: ReadyLoop, ask_commit: Callable[[], None], request: Request) -> bytes:
+        """Apply the entries up to an index without delay, and then answer the query, if there is one. `ask_commit` asks
+        the leader for its commit index. Raises as `find`, and Unavailable (NotDirect)."""
+        self._callers.refuse_chunk_daemons(request)
+        index, query = request.decoded(_decode_read_at)
+        if ready_loop.status.commit < index:
+            ask_commit()
+        with trio.move_on_after(CATCH_UP_S):
+            await ready_loop.applier.wait_applied(index)
+        with suppress(TrilithError, OSError):
+            if ready_loop.applier.applied >= index:
+                return query and encode((await self._store.read(self._store.answer, query))[:3])
+        raise Unavailable("NotDirect", f"this member cannot read the rows of index {index} now")
 
     def _notice_about(self, ready_loop: ReadyLoop, applied: int) -> bytes:
         return self._writer.encode(ready_loop.status, applied, ready_loop.unapplied.after(applied), inf, offered=True)

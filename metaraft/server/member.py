@@ -76,6 +76,7 @@ from metaraft.storage.database import Store
 from metaraft.storage.divergence import DivergenceDetector, StateDiverged
 from metaraft.storage.filesystem import unsafe_when_full
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
+from metaraft.storage.prefetch import PREFETCHING_MAX, prefetch_command
 from metaraft.storage.quarantine import quarantine, quarantine_if_corrupt
 from metaraft.storage.scrub import scrub_forever
 from trilith import __version__
@@ -133,6 +134,7 @@ class Member:
         self._retention = LogRetention()
         self._skewed = False
         self._draining = False
+        self._prefetching = 0
         self._connections = MemberChannels(config, me, lambda slot, up: self.ready_loop.peer_changed(slot, up))  # noqa: PLW0108 - `run` creates the loop
         self._channels = self._connections.by_slot
         self._scrubbed_ms = 0
@@ -228,6 +230,8 @@ class Member:
                 SERVICE,
                 handlers={
                     Method.STATUS: self._status,
+                    Method.READ_AT: self._direct.read_at,
+                    Method.READ_AFTER: partial(self._direct.read_after, self.ready_loop, self._ask_commit),
                     Method.SCRUB_MIRROR: self._scrub_mirror,
                     Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
                     Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
@@ -238,7 +242,6 @@ class Member:
                 inline={
                     Method.COMMIT: self._commit,
                     Method.READ: self._read,
-                    Method.READ_AT: self._direct.read_at,
                     Method.INDEX: self._index,
                     Method.NOTICE: partial(self._direct.send_notice, self.ready_loop),
                     Method.FIND: partial(self._direct.find, self.ready_loop),
@@ -248,6 +251,7 @@ class Member:
                     Method.RAFT: self._of_members(self._raft),
                     Method.NOTE: self._of_members(self._note),
                     Method.REPORT: self._of_members(self._report),
+                    Method.SEND_COMMIT: self._of_members(lambda slot, _: self.ready_loop.send_commit(slot)),
                     Method.INTRODUCE: self._of_members(self._membership_sync.introduced),
                 },
                 transfers={Method.BACKUP: self._backups.send, Method.DIRECT: self._direct.serve},
@@ -257,6 +261,7 @@ class Member:
         )
         try:
             async with trio.open_nursery() as nursery:
+                self._nursery = nursery
                 await nursery.start(self._drive)
                 self._membership_sync.redial(self.ready_loop.status.membership)
                 await nursery.start(self._connections.run)
@@ -306,6 +311,10 @@ class Member:
             channel.post_nowait(Method.RAFT, body)
         elif self.store.level >= SLOW_SYNC_LEVEL:
             channel.post_unless_sending(Method.RAFT, body)
+
+    def _ask_commit(self) -> None:
+        if (channel := self._channels.get(self.ready_loop.status.leader or 0)) is not None:
+            channel.post_nowait(Method.SEND_COMMIT, b"")
 
     async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
         if slot not in self._channels:
@@ -498,6 +507,20 @@ class Member:
 
     def _commit(self, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
+        if self.store.pages.has_faults and self.ready_loop.leads and self._prefetching < PREFETCHING_MAX:
+            self._prefetching += 1
+            self._nursery.start_soon(self._prefetch_and_accept, request, reply)
+        else:
+            self._accept(request, reply)
+
+    async def _prefetch_and_accept(self, request: Request, reply: Reply) -> None:
+        with failing_disk():
+            await prefetch_command(self.store.readers, request.body)
+        self._prefetching -= 1
+        self._accept(request, reply)
+        self.ready_loop.step_nowait()
+
+    def _accept(self, request: Request, reply: Reply) -> None:
         ready_loop = self.ready_loop
         if self._draining:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
@@ -577,6 +600,7 @@ class Member:
                 sync_s=sync.whole_s,
                 processor_s=sync.processor_s,
                 drive_s=sync.drive_s,
+                page_s=self.store.pages.page_s if self.store.pages.is_large else 0.0,
                 mirror=self.mirror.status(),
                 shortage=stall.message if stall else self._shortage(own),
                 catch_up=self._fetcher.progress(self._backlog) or by_log,

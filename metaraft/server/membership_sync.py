@@ -18,8 +18,9 @@ import trio
 from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, address
-from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.errors import UNDECODABLE, Refused, TrilithError
 from cluster.idle import doze, is_idle
+from cluster.limits import LARGE_DATABASE_BYTES_MIN
 from cluster.local.hosts import moved_to, pending_change
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request
@@ -49,7 +50,6 @@ from metaraft.raft.membership import (
     is_incarnation,
 )
 from metaraft.server.ready_loop import ReadyLoop
-from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
 
 ASK_S = 1.0
@@ -139,9 +139,9 @@ class MembershipSync:
                 channel.post_nowait(Method.INTRODUCE, body)
 
     async def run(self) -> None:
-        """Check the assignments, each time at another member, until cancelled. Raises SlotLost, DiskFailed."""
+        """Check the assignments, each time at another member, until cancelled. Raises SlotLost."""
         while True:
-            applied = self._applied()
+            applied = self._store.membership
             self._removed = applied.removed
             for slot in self._removed:
                 self._channels.close(slot)
@@ -166,10 +166,6 @@ class MembershipSync:
         except (TrilithError, *UNDECODABLE):  # the next one is tried later
             return None
 
-    def _applied(self) -> Membership:
-        with failing_disk():
-            return self._store.membership
-
     # ---- requests
 
     def handlers(self, ready_loop: ReadyLoop) -> dict[int, Callable[[Request, Reply], None]]:
@@ -177,20 +173,17 @@ class MembershipSync:
 
         def members(_request: Request, reply: Reply) -> None:
             status = ready_loop.status
-            try:
-                applied = self._applied()
-            except DiskFailed as error:  # `run` ends the process with it
-                raise Unavailable("DiskFailed", f"the database of {self._node.name} failed: {error}") from error
             answer = MembersResponse(
                 slot=self._node.slot,
                 incarnation=self._incarnation,
                 leader=status.leader,
-                applied=applied,
+                applied=self._store.membership,
                 in_force=status.membership,
                 committed=status.membership.index <= status.commit,
                 lacking=ready_loop.replication_lag(),
                 slow_sync_s=ready_loop.slow_sync_s,
                 is_idle=is_idle(),
+                is_large=self._store.pages.is_large and self._store.tree_bytes > LARGE_DATABASE_BYTES_MIN,
             )
             reply.ok(encode(answer))
 

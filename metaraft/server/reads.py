@@ -17,9 +17,11 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.idle import note_activity
 from cluster.limits import Limits
 from metaraft.protocol.messages import QUERY_BYTES_MAX, IndexResponse, ReadResponse, encode
 from metaraft.query.dispatch import Answer
+from metaraft.rows.cold_pages import MayBlock
 from metaraft.server.proposals import Reply, not_leader, overloaded
 
 SLICE_S = 0.004
@@ -39,7 +41,7 @@ def check_size(query: bytes | None) -> None:
         raise Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX})
 
 
-class _Read(NamedTuple):
+class Read(NamedTuple):
     query: bytes | None  # None: only the index is wanted
     deadline: float
     reply: Reply
@@ -50,13 +52,15 @@ class Reads:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._waiting: list[_Read] = []
-        self._rounds: dict[int, list[_Read]] = {}
-        self._confirmed: deque[tuple[int, _Read]] = deque()
-        self._held: list[_Read] = []
+        self._waiting: list[Read] = []
+        self._rounds: dict[int, list[Read]] = {}
+        self._confirmed: deque[tuple[int, Read]] = deque()
+        self._held: list[Read] = []
         self._held_index = 0
         self.held_until = math.inf
         """When `serve` must be called for the held reads."""
+        self.cold: list[Read] = []
+        """Confirmed reads whose queries must run in a thread. The caller takes them, and ends each by `finish`."""
         self._pending = 0
 
     @property
@@ -74,7 +78,7 @@ class Reads:
             reply.error(overloaded("reads_pending_max", self._limits.reads_pending_max))
             return False
         self._pending += 1
-        self._waiting.append(_Read(query, deadline, reply))
+        self._waiting.append(Read(query, deadline, reply))
         return True
 
     def round_started(self, round_id: int) -> None:
@@ -112,32 +116,43 @@ class Reads:
             if read.deadline <= now:
                 self._fail(read, Unavailable("DeadlineExceeded", "the deadline passed before it was answered"))
                 continue
-            self._pending -= 1
             if read.query is None:
+                self._pending -= 1
                 read.reply.ok(encode(IndexResponse(index)))
                 continue
             try:
-                found = run_query(read.query)
+                found: Answer | TrilithError = run_query(read.query)
+            except MayBlock:
+                self.cold.append(read)
+                continue
             except TrilithError as error:
-                if error.kind == "corrupt":  # only this member's database is
-                    read.reply.error(Unavailable("MemberFailed", "this member's database is corrupt; it ends"))
-                    raise
-                read.reply.error(error)
-                continue
-            if found.can_wait and now < read.deadline - HELD_MARGIN_S:
-                self._hold(read._replace(deadline=min(read.deadline, now + HELD_S_MAX)), applied)
-                continue
-            answer = msgspec.Raw(found.encoded)
-            read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
+                found = error
+            self.finish(read, found, applied, now, state_time_ms)
             if time.perf_counter() > stop:
                 return bool(confirmed) and confirmed[0][0] <= applied
         return False
 
-    def _hold(self, read: _Read, applied: int) -> None:
-        self._pending += 1
-        self._held.append(read)
-        self._held_index, self.held_until = applied, min(self.held_until, read.deadline - HELD_MARGIN_S)
+    def finish(self, read: Read, found: Answer | TrilithError, applied: int, now: float, state_time_ms: int) -> None:
+        """Answer or hold a read whose query has seen the index `applied`. Raises `found` if that is Corrupt."""
+        if isinstance(found, TrilithError):
+            if found.kind == "corrupt":  # only this member's database is
+                self._fail(read, Unavailable("MemberFailed", "this member's database is corrupt; it ends"))
+                raise found
+            self._fail(read, found)
+        elif found.can_wait and now < read.deadline - HELD_MARGIN_S:
+            self._hold(read._replace(deadline=min(read.deadline, now + HELD_S_MAX)), applied)
+        else:
+            if found.needs_entry:
+                note_activity()  # the steward then renews its lease
+            self._pending -= 1
+            answer = msgspec.Raw(found.encoded)
+            read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
 
-    def _fail(self, read: _Read, error: TrilithError) -> None:
+    def _hold(self, read: Read, applied: int) -> None:
+        self._held_index = min(self._held_index, applied) if self._held else applied
+        self._held.append(read)
+        self.held_until = min(self.held_until, read.deadline - HELD_MARGIN_S)
+
+    def _fail(self, read: Read, error: TrilithError) -> None:
         self._pending -= 1
         read.reply.error(error)

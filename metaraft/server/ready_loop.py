@@ -25,6 +25,7 @@ from math import inf
 
 import trio
 
+from cluster.errors import TrilithError, Unavailable
 from cluster.idle import is_idle, note_activity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
@@ -33,11 +34,13 @@ from cluster.waits import UsualSync
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
+from metaraft.query.dispatch import Answer
 from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
 from metaraft.raft.membership import Change, Membership
 from metaraft.raft.messages import AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
+from metaraft.server.reads import Read
 from metaraft.server.state_clock import StateClock, asleep_s, is_synchronized
 from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
 from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, Executed, failing_disk
@@ -145,6 +148,7 @@ class ReadyLoop:
             begin=lambda: database.begin_in_thread() if self._is_only_voter else None,
             on_full=self._on_database_stuck,
             proposed=self.commits.batch_at,
+            readers=database.readers,
         )
         self._is_only_voter = core.status.membership.majority == 1
         self._thread = DriveThread()
@@ -295,6 +299,11 @@ class ReadyLoop:
             self._unfinished = error
         self._wake.ring()
 
+    def send_commit(self, slot: int) -> None:
+        """A read at this follower waits for the commit index, which would otherwise come with the next heartbeat."""
+        if self.leads and self._core.send_commit(slot):
+            self._wake.ring()
+
     def change_members(self, change: Change, reply: Reply) -> None:
         """Request a change of members; refused unless this member leads."""
         if self.leads:
@@ -351,6 +360,7 @@ class ReadyLoop:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled. Raises (in groups) DiskFailed, BrokenInvariant."""
         async with trio.open_nursery() as nursery:
+            self._nursery = nursery
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self.applier.run)
             nursery.start_soon(self._answer_reads)
@@ -515,8 +525,25 @@ class ReadyLoop:
     def _answer_some(self) -> bool:
         is_stuck = self._is_database_stuck and self.reads.confirmed_waiting
         if is_stuck and self._journal.bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
-            return self._answer_from_preview()
-        return self._logic.serve_reads(self.applier.applied, trio.current_time(), self._wall_ms())
+            return self._watch.call(self._answer_from_preview)  # it may wait for cold pages
+        reads, applied = self.reads, self.applier.applied
+        more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())
+        for read in reads.cold:
+            self._nursery.start_soon(self._answer_cold, read, applied)
+        reads.cold.clear()
+        return more
+
+    async def _answer_cold(self, read: Read, applied: int) -> None:
+        assert read.query is not None, "only a query can be cold"
+        found: Answer | TrilithError = Unavailable("DeadlineExceeded", "the drive of the database was too slow")
+        with failing_disk():
+            try:
+                with trio.move_on_at(read.deadline):
+                    found = await self._database.read(self._database.answer, read.query)
+            except TrilithError as error:
+                found = error
+            self.reads.finish(read, found, applied, trio.current_time(), self.state_time_ms())
+            self._answer_ready_reads()
 
     async def _answer_reads(self) -> None:
         """Continues where a step stopped, so that long answers never block the event loop for long."""

@@ -17,8 +17,8 @@ async def copy_registry(store: Store, me: NodeIdentity) -> None:
     Raises DiskFailed."""
     check = peer_check_of(me)
     while check is not None:
-        with failing_disk(), store.reader() as rows:
-            registry = read_registry(rows)
+        with failing_disk():
+            registry = await store.read(read_registry)
         await check.adopt(registry)
         await doze(CHECK_S)
 

@@ -48,8 +48,8 @@ class Database(Protocol):
     def state_time_ms(self) -> int:
         """State time of the last batch applied."""
 
-    def run_query(self, query: bytes) -> Answer:
-        """Run a query on what is applied."""
+    def run_query_nowait(self, query: bytes) -> Answer:
+        """Run a query on what is applied. Raises MayBlock."""
 
 
 class _Unanswered:
@@ -163,7 +163,9 @@ class MemberLogic:
         """Answer confirmed reads up to the applied index, for about `slice_s`. True: more could be answered."""
         if not self.reads.confirmed_waiting:
             return False
-        return self.reads.serve(applied, now, self.state_time_ms(now, wall_ms), self._database.run_query, slice_s)
+        return self.reads.serve(
+            applied, now, self.state_time_ms(now, wall_ms), self._database.run_query_nowait, slice_s
+        )
 
     def _proposals(self, now: float, wall_ms: int) -> list[bytes]:
         room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight

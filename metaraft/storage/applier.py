@@ -1,7 +1,8 @@
 """The apply loop: executes committed entries of the journal on the database, in a task apart from the Ready loop.
 
 * Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
-  a thread if it is long or may be heavy, or if the disk is slow.
+  a thread if it is long or may be heavy, if the disk is slow, or if the database is cold
+  (`metaraft.rows.cold_pages`).
 * A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
   open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once. On the event loop `commit_to`
   executes these slices itself, because a change of tasks costs more than a command.
@@ -20,7 +21,7 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 
 import lmdb
 import msgspec
@@ -38,9 +39,11 @@ from metaraft.protocol.envelope import DecodedBatch
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
+from metaraft.rows.cold_pages import ColdPages, Readers
 from metaraft.state.machine import UnknownMeaning, decode_batch
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
+from metaraft.storage.prefetch import prefetch_entries
 
 SLICE_BYTES_MAX = 1024 * 1024
 """Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work (chosen)."""
@@ -171,8 +174,9 @@ class Applier:
         linger_s: float = LINGER_S,
         has_space: Callable[[], bool] = lambda: True,
         is_awaited: Callable[[int], bool] = lambda _index: True,
-        watched: Callable[[Callable[[], None]], None] = lambda commit: commit(),
+        watched: Callable[[Callable[[], Any]], Any] = lambda call: call(),
         may_block: Callable[[], bool] = lambda: True,
+        readers: Readers | None = None,
         begin: Callable[[], DriveThread | None] = lambda: None,
         on_full: Callable[[], None] = lambda: None,
         proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
@@ -180,6 +184,7 @@ class Applier:
         """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
         `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
         `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
+        `readers` prefetch for a cold database.
         `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `begin` may
         begin such a transaction in a thread, which then commits it. `on_full` is called while no entry fits.
         `proposed` returns the batch with an index and a term, if that is decoded already."""
@@ -189,6 +194,10 @@ class Applier:
         self._on_full = on_full
         self._commit = partial(watched, database.commit)
         self._may_block = may_block
+        self._watched = watched
+        self._readers = readers
+        self._pages = ColdPages() if readers is None else readers.pages
+        self._awaiting = trio.lowlevel.ParkingLot()
         self._is_awaited = is_awaited
         self._has_space = has_space
         self._journal = journal
@@ -240,6 +249,13 @@ class Applier:
         if index > self.applied:
             self._read_to = max(self._read_to, index)
             self._wake()
+
+    async def wait_applied(self, index: int) -> None:
+        """Apply the entries up to `index` as soon as they are committed. Returns at once if they are too many."""
+        while self.applied < index <= self.applied + SLICE_ENTRIES_MAX:
+            self.hurry(index)
+            self.note_read(index)
+            await self._awaiting.park()
 
     @asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
@@ -302,14 +318,16 @@ class Applier:
         entries, size, work = self._slice_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
         stays_open = work is _Work.OBJECT_WRITES and self._may_stay_open()
-        if work is _Work.HEAVY or not (self.latency.quick and self._may_block()):
+        if self._pages.has_faults and self._readers is not None and not self._is_awaited(transaction.last):
+            await prefetch_entries(self._readers, entries)
+        if work is _Work.HEAVY or self._pages.is_cold or not (self.latency.quick and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
             report = partial(on_loop, self._executed)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
             thread = self._begin()
             factor = 1 if thread is None else _ALONE_FACTOR
-            self._executed(entries, self._database.execute(entries))
+            self._executed(entries, self._execute(entries))
             if stays_open and self._execute_following(transaction, self._executed):
                 await self._keep_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
@@ -326,6 +344,8 @@ class Applier:
             self._disk_full = False
             _log.info("apply_resumed", applied=self.applied)
         self._on_applied()
+        if self._awaiting:
+            self._awaiting.unpark_all()
 
     async def _keep_open(self, transaction: _Transaction, seconds: float) -> None:
         """Let `commit_to` add slices, until one does not fit, a read needs them, or the time has passed."""
@@ -355,6 +375,12 @@ class Applier:
                 entries[at] = DecodedEntry(entry.index, entry.term, entry.data, batch)
         return entries, size, _Work.HEAVY if is_long else _work_of(entries, size)
 
+    def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
+        """The first cold pages can block the event loop. The watch then tells the others that this member is alive."""
+        execute = partial(self._pages.measured, self._database.execute, entries)
+        results: list[list[bytes]] = self._watched(execute) if trio.lowlevel.in_trio_run() else execute()
+        return results
+
     def _may_stay_open(self) -> bool:
         if self._is_read or self._read_to > self.applied or self._hurry_to <= self.applied:
             return False
@@ -369,7 +395,7 @@ class Applier:
             entries, size, work = self._slice_after(transaction.last)
             if work is not _Work.OBJECT_WRITES:
                 break
-            report(entries, self._database.execute(entries))
+            report(entries, self._execute(entries))
             transaction.last = entries[-1].index
             transaction.size += size
             transaction.slices += 1
@@ -378,7 +404,7 @@ class Applier:
     def _apply_in_thread(
         self, entries: Sequence[Entry], transaction: _Transaction, report: _Report, *, stays_open: bool
     ) -> None:
-        report(entries, self._database.execute(entries))
+        report(entries, self._execute(entries))
         until = time.monotonic() + self._open_s
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()

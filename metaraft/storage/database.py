@@ -25,14 +25,15 @@ import msgspec
 
 from cluster.disk import FULL, allocate, free_bytes, lock_folder, sync_directory
 from cluster.errors import Corrupt, Refused
-from cluster.idle import note_activity
 from cluster.limits import Limits
+from cluster.machine import memory_bytes
 from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import HashPoint
 from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
+from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import (
     DATA_FILE,
@@ -138,6 +139,10 @@ class Store:
         self._limits = limits
         self._scans: list[None] = []  # an item for each, because threads change a list atomically
         self._read_ahead = ReadAhead(env)
+        self._cached_bytes_max = memory_bytes() // 4  # programs, chunks and other members need the rest
+        self._has_new_members = True
+        self.pages = ColdPages()
+        self.readers = Readers(env, self.pages)
         self.map_bytes = int(env.info()["map_size"])
         """Less than `limits.map_bytes` if the process lacks the address space."""
         self.is_map_full = False
@@ -259,6 +264,7 @@ class Store:
         if self._open is not None and self._is_in_thread:
             self._abort(self._open.txn)
         self._thread.close()
+        self.readers.join()
         self._env.close()
         if self.lock_table is not None:
             os.close(self.lock_table)
@@ -268,6 +274,8 @@ class Store:
         """Exchange files with a database that has equal rows, while neither applies. `other` is then only to be closed,
         once `has_scans` is false. Blocking."""
         self._env, other._env = other._env, self._env
+        self.readers.env = self._env
+        self.readers.join()
         self.lock_table, other.lock_table = other.lock_table, self.lock_table
         self._read_ahead, self._room_end, self.map_bytes = other._read_ahead, other._room_end, other.map_bytes
         self.scrub.continue_in(self._env, self._read_ahead)
@@ -328,6 +336,7 @@ class Store:
             results = self._machine.apply(entry.data)
         elif entry.data[:1] == CHANGE:
             self._machine.change_members(entry.index, entry.data, self._first_seats)
+            self._has_new_members = True
         if (second := self._machine.state_time_ms // POINT_MS) != self._second:
             self._second = second
             self._machine.flush()
@@ -387,25 +396,36 @@ class Store:
         self.revision = self._machine.revision()
         with errors(self._directory):
             self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
-
-    @property
-    def membership(self) -> Membership:
-        """The slot assignments as of `applied`."""
-        with self.reader() as rows:
-            return machine.membership(rows) or self._first_seats
+        self.pages.is_large = self.tree_bytes > self._cached_bytes_max
+        if self._has_new_members:
+            with self.reader() as rows:
+                self.membership = machine.membership(rows) or self._first_seats
+                """The slot assignments as of `applied`."""
+            self._has_new_members = False
 
     def run_query(self, ask: bytes) -> Answer:
-        """Run an encoded `QueryRequest` in one read transaction. Never waits for `apply`.
+        """Run an encoded `QueryRequest` in one read transaction. Blocking, but it never waits for `apply`.
         Raises Refused (BadQuery), Corrupt (RowRot, StoreRot), OSError."""
-        elapsed_ms = 1000 * int(time.monotonic() - self._applied_at)
+        with errors(self._directory), self._env.begin() as txn:
+            return self.answer(GapVerifyingReader(txn), ask)
+
+    def run_query_nowait(self, ask: bytes) -> Answer:
+        """As `run_query`, for the event loop. Also raises MayBlock."""
         try:
-            with self._env.begin() as txn:
-                answer = dispatch.run_query(GapVerifyingReader(txn), ask, self._scan_rows_max, elapsed_ms)
+            return self.readers.read_nowait(self.answer, ask)
         except lmdb.Error as error:
             raise translated(error, self._directory) from error
-        if answer.needs_entry:
-            note_activity()  # the steward then renews its lease
-        return answer
+
+    async def read[*A, T](self, read: Callable[[Reader, *A], T], *arguments: *A) -> T:
+        """Call a function with the current rows, in a thread if the database is cold. Raises Corrupt, OSError."""
+        with errors(self._directory):
+            with contextlib.suppress(MayBlock):
+                return self.readers.read_nowait(read, *arguments)
+            return await self.readers.read_in_thread(read, *arguments)
+
+    def answer(self, rows: Reader, ask: bytes) -> Answer:
+        """Run an encoded `QueryRequest` on rows of this database."""
+        return dispatch.run_query(rows, ask, self._scan_rows_max, 1000 * int(time.monotonic() - self._applied_at))
 
     def preview(self) -> Preview:
         """What is applied, to be continued in memory. The caller closes it. Raises Corrupt, OSError."""

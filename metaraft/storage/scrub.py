@@ -19,6 +19,7 @@ import trio
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import checked_rows, errors
 from metaraft.rows.schema import Kind
+from metaraft.rows.thread_reader import copying
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.inspect import hash_bytes, wrong_set_hash
 from metaraft.storage.read_ahead import ReadAhead
@@ -105,10 +106,10 @@ class Scrub:
         until = time.perf_counter() + seconds
         with self._reading, errors(self._path):
             with self._lock:
-                txn = self._env.begin()
+                txn = self._env.begin(buffers=True)
                 self._tally.begin_piece()
             with txn, self._read_ahead:
-                place, rows, total = _read(txn, self._tally.place, until)
+                place, rows, total = _read(copying(txn), self._tally.place, until)
         with self._lock:
             self._tally.end_piece(place or b"\xff", rows, total)
             if place is not None:

@@ -151,7 +151,7 @@ class Batches:
         if not _is_encrypted_for(source, target.encryption or BucketEncryption()):
             raise Refused("NeedsCopy", f"the bucket {target.name!r} requires another encryption; copy the object")
         is_single = found.origin is not None and goal_of(found.origin, source).scheme.disks == 1
-        if is_single and target.scheme.disks > 1 and self._readability.needs_disks(source.size, source.etag):
+        if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
             raise Refused("NotDurable", f"it has one copy, and the bucket {target.name!r} keeps more; copy the object")
 
     async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
@@ -162,8 +162,7 @@ class Batches:
         def name(pair: Pair) -> ObjectName | None:
             if pair.source is None or (pair.target is None and scope.kind != "restore"):
                 return None
-            needs_disks = readability.needs_disks(pair.source.size, pair.source.etag)
-            return ObjectName(found.source, pair.key) if needs_disks else None
+            return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
 
         was_settled = readability.nodes.is_settled()
         verdicts = await readability.unreadable([*map(name, found.pairs)], acting.call.deadline)

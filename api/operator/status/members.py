@@ -36,6 +36,7 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_sync_seconds", "Usual duration of a sync of its disk.", lambda member: member.sync_s),
     ("trilith_member_database_bytes", "Size of its rows.", lambda member: member.database_bytes or None),
     ("trilith_member_map_bytes", "Size that its database may have.", lambda member: member.map_bytes or None),
+    ("trilith_member_page_read_seconds", "Wait for a page that is not in memory.", lambda member: member.page_s),
     ("trilith_member_catching_up", "Whether it lags far, and catches up.", lambda member: member.catch_up is not None),
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
     (

@@ -10,6 +10,9 @@ from cluster.waits import Pressure
 MEMBER_SYNC_S = 0.025
 """An SSD syncs within a few milliseconds. Virtual disks often claim to spin, so only the measured time counts."""
 
+PAGE_S = 0.002
+"""An SSD reads a page in far less time, also over a network."""
+
 DISK_SYNC_S = 0.25
 """Chosen: several times what a hard drive needs for a whole chunk."""
 
@@ -55,6 +58,9 @@ def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], rep
         advise(f"{name} lacks memory: its API processes read {faults:.0f} pages a second back from a drive; add memory")
         return  # that slows the syncs and keeps the processors busy
     for member in survey.members:
+        if member.name in host.members and member.page_s > PAGE_S:
+            text = f"the database of {member.name} does not fit into memory, and its drive is slow"
+            advise(f"{text}: a page takes {1000 * member.page_s:.0f} ms; use an SSD, or add memory", node=member.name)
         if member.name in host.members and member.sync_s > MEMBER_SYNC_S:
             whole, part = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
             if member.drive_s > MEMBER_SYNC_S:

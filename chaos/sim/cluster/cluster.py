@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from chaos.sim.cluster.client import Client
-from chaos.sim.cluster.direct_reader import DirectReader, HostReader, RemoteReader
+from chaos.sim.cluster.direct_reader import DirectReader, HostReader, ListingReader, RemoteReader
 from chaos.sim.cluster.environment import Environment
 from chaos.sim.cluster.member import Member
 from chaos.sim.cluster.process import Process
@@ -43,6 +43,7 @@ class Cluster(Environment):
             DirectReader(self, number, lambda: self.clients).begin()
         HostReader(self, DIRECT_READERS + 1, lambda: self.clients).begin()
         RemoteReader(self, DIRECT_READERS + 2, lambda: self.clients).begin()
+        ListingReader(self, DIRECT_READERS + 2 + 1, lambda: self.clients).begin()
 
     # ---- the end: faults are over
 

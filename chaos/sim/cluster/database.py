@@ -151,7 +151,7 @@ class Database:
         finally:
             self.rows.redo(changes)
 
-    def run_query(self, ask: bytes) -> Answer:
+    def run_query_nowait(self, ask: bytes) -> Answer:
         """The answer to a query, from what is committed."""
         with self._committed() as rows:
             return dispatch.run_query(rows, ask, self._limits.scan_rows_max)

@@ -25,7 +25,7 @@ from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.messages import encode
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import QueryRequest, QueryResult
-from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.queries.objects import GetObject, ListObjects
 
 INTERVAL_S = 0.02
 """Mean time between two reads."""
@@ -103,13 +103,16 @@ class DirectReader:
             self._check(process, self._answer_of(process))
         self.begin()
 
+    def _sent_query(self) -> GetObject | ListObjects:
+        return self._query
+
     def _answer_of(self, process: Process) -> QueryResult:
-        request = encode(QueryRequest(DEFAULT_SPACE, self._query))
-        return _decode_answer.decode(process.database.run_query(request).encoded)
+        request = encode(QueryRequest(DEFAULT_SPACE, self._sent_query()))
+        return _decode_answer.decode(process.database.run_query_nowait(request).encoded)
 
     def _check(self, process: Process, answer: QueryResult) -> None:
         try:
-            self._cluster.checker.read(self._query, answer, self._must_see, counted_as="direct reads")
+            self._cluster.checker.read(self._sent_query(), answer, self._must_see, counted_as="direct reads")
         except Violation:  # correct reads are not traced: they would crowd out the other events
             self._world.trace(self._name, "reads the database of {} directly", process.member.name)
             raise
@@ -189,3 +192,32 @@ class RemoteReader(DirectReader):
             self._found[0], self._answer = notice, self._answer_of(process)
         else:
             self._found.append(notice)
+
+
+class ListingReader(DirectReader):
+    """A reader that takes a read index from the notices of some members, and then lists a bucket at any member."""
+
+    def begin(self) -> None:
+        self._world.at(4 * INTERVAL_S, super().begin)  # a listing costs the model more
+
+    def _sent_query(self) -> ListObjects:
+        return ListObjects(self._query.bucket)
+
+    def _confirm(self) -> None:
+        asked = self._random.sample([*self._processes.values()], self._random.randint(0, len(self._processes)))
+        self._ask((asked, []))
+
+    def _ask(self, state: tuple[list[Process], list[Notice | None]]) -> None:
+        asked, found = state
+        while asked:
+            if (process := asked.pop()).member.process is process:
+                found.append(notices.decode_notice(process.notice))
+            if self._pauses(self._ask, state):
+                return
+        if (index := notices.read_index(found, -inf)) is not None:
+            process = self._random.choice([*self._processes.values()])
+            if notices.has_applied(notices.decode_notice(process.notice), index):
+                self._cluster.count("direct listings")
+                self._read_database(process)
+                return
+        self.begin()

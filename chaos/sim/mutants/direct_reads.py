@@ -85,6 +85,18 @@ def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     return original([found[0] and found[0]._replace(majority=1)], key, not_before)
 
 
+@mutant("lists a database that lags", notices, "has_applied", "direct listings")
+def _(original: Any, notice: Any, index: int) -> Any:
+    """a listing reads a database that lacks the last committed entry"""
+    return original(notice, index - 1)
+
+
+@mutant("lists without a majority", notices, "read_index", "direct listings")
+def _(original: Any, found: Any, not_before: float) -> Any:
+    """the commit index of a leader counts without the notices of a majority"""
+    return original([notice and notice._replace(majority=1) for notice in found], not_before)
+
+
 # Planted in the simulator's reader: `metaraft.direct.reader` polls its sockets.
 @mutant("trusts notices of the dead", DirectReader, "has_lost_a_member", "direct reads, condition 2")
 def _(*_: Any) -> bool:

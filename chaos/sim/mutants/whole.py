@@ -26,6 +26,7 @@ from chunkd.store.store import Store
 from chunkd.store.writer import FileWriter
 from cluster.disk import Disk
 from cluster.limits import BLOCK_BYTES
+from metaraft.direct import reader
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.mirror.effects import effect_of
@@ -145,6 +146,12 @@ def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
 def _(original: Any, self: Store, name: Name, seen: int) -> Any:
     """a put of a small chunk that has a corrupt record is acknowledged and not written, so the replica never heals"""
     return (self.packs.is_loaded and self.packs.table.find(name) is not None) or original(self, name, seen)
+
+
+@_mutant("lists without waiting", reader, "has_applied", "direct listings", "three-hosts cold-pages")
+def _(*_: Any) -> bool:
+    """an API process lists the database of its host before that has applied the read index"""
+    return True
 
 
 @_mutant("skips the first entry that a follower lacks", UnappliedKeys, "after", "reads", "three-hosts slow-links")

@@ -27,6 +27,7 @@ from chunkd.store.contents import Replica, replicas
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.limits import KIB, MIB
+from metaraft.rows.cold_pages import ColdPages
 from metaraft.server import compaction
 
 
@@ -125,6 +126,19 @@ class Faults:
         replace(Store, delete=late)
         WORLD.sleep(5)
         replace(Store, delete=delete)
+
+    def cold_pages(self) -> None:
+        """Let all databases count as cold, and hold up the threads that use them."""
+        has_faults, measured = vars(ColdPages)["has_faults"], ColdPages.measured
+
+        def slowly(pages: ColdPages, work: Callable[..., object], *arguments: object) -> object:
+            WORLD.sleep(self._rng.uniform(0, 2 if self._rng.random() < 0.01 else 0.02))
+            return measured(pages, work, *arguments)
+
+        self._note("cold pages", "for 5 s")
+        replace(ColdPages, has_faults=True, measured=slowly)
+        WORLD.sleep(5)
+        replace(ColdPages, has_faults=has_faults, measured=measured)
 
     # ---- hosts
 

@@ -72,7 +72,7 @@ def _replace_system_calls() -> None:
     from chunkd.protocol.cached_files import offered_folder
     from cluster import disk, installed, process, work_folder
     from cluster.rpc.shared_memory import SharedMemory
-    from metaraft.rows import lock_table
+    from metaraft.rows import cold_pages, lock_table
     from metaraft.server import state_clock
 
     replace_everywhere(disk.allocate, files.allocate)
@@ -85,6 +85,7 @@ def _replace_system_calls() -> None:
     replace_everywhere(state_clock.is_synchronized, lambda: not WORLD.process.host.offset_s)
     roots = work_folder.roots
     replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
+    replace(cold_pages, major_faults=lambda: 0)
     replace(lock_table, _IN_MEMORY="tmp")
 
 

@@ -44,7 +44,7 @@ class Member:
 
 
 def confirmation_on(host, others):
-    local = [LocalMember(member, None, None) for member in host]
+    local = [LocalMember(member, None, None, None) for member in host]
     confirmation = Confirmation(lambda: (local, [member.notice for member in host]), 0.3, lambda: 10.0)
     confirmation.channels += [*host, *others]
     return confirmation

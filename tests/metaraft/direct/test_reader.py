@@ -21,13 +21,13 @@ from cluster.rpc import client
 from cluster.rpc.server import Channel
 from metaraft.direct.confirmation import Confirmation
 from metaraft.direct.notices import decode_notice, encode_keys, key_bit
-from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
+from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
-from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.verified_gaps import GapVerifyingReader
@@ -61,7 +61,7 @@ class World:
         return body.data
 
     async def is_direct(self) -> bool:
-        return await self.reader.get_object(QUERY, DEFAULT_SPACE) is not None
+        return await self.reader.read(QUERY, DEFAULT_SPACE) is not None
 
     async def wait_direct(self, *, direct: bool = True) -> None:
         """Wait until the reader uses all members, and answers, or does not."""
@@ -119,8 +119,8 @@ async def test_reads_share_the_row_of_a_bucket_only_while_it_is_current() -> Non
     async with running() as world:
 
         async def find(bucket):
-            found, revision, _ = await until(lambda: world.reader.get_object(GetObject(bucket, "k"), DEFAULT_SPACE))
-            return msgspec.msgpack.decode(found, type=ObjectFound).bucket.owner, revision
+            found, revision, _ = await until(lambda: world.reader.read(GetObject(bucket, "k"), DEFAULT_SPACE))
+            return found.bucket.owner, revision
 
         await world.writer.commit(CreateBucket("c", "other", Replicated(3)), deadline=soon())
         await world.writer.commit(put("k", bucket="c", bucket_id=2), deadline=soon())
@@ -142,9 +142,9 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
             await world.write(b"%d" % number)
             await world.processes.kill(slot := world.writer.leader)
             with trio.fail_after(PATIENCE_S):
-                while (found := await world.reader.get_object(QUERY, DEFAULT_SPACE)) is None:
+                while (found := await world.reader.read(QUERY, DEFAULT_SPACE)) is None:
                     await trio.lowlevel.checkpoint()
-            assert msgspec.msgpack.decode(found[0], type=ObjectFound).version.body == Inline(b"%d" % number)
+            assert found[0].version.body == Inline(b"%d" % number)
             world.processes.start(slot)
 
 
@@ -222,16 +222,39 @@ async def test_a_reader_keeps_one_slot_so_that_no_read_takes_the_lock_of_all_rea
     async with running() as world:
         for _ in range(3):
             await world.wait_direct()
-        slots = [line for member in world.reader._members for line in member.database.readers().splitlines()]
+        slots = [line for member in world.reader._members for line in member.readers.env.readers().splitlines()]
         assert {line.split()[-1] for line in slots if line.split()[0] == str(os.getpid())} == {"-"}
 
 
-async def test_after_a_slow_read_the_leader_is_asked_for_a_while() -> None:
+async def test_a_database_that_outgrows_the_map_of_a_reader_is_opened_again(monkeypatch):
+    monkeypatch.setattr("metaraft.direct.reader._map_bytes", lambda _: 1)
     async with running() as world:
         await world.wait_direct()
-        times = iter((0.0, 2 * SLOW_S, SLOW_PAUSE_S))
-        world.reader._clock = lambda: next(times, 2 * SLOW_PAUSE_S)
-        assert [await world.is_direct() for _ in range(3)] == [True, False, True]
+        first = [*world.reader._members]
+        for number in range(50):
+            await world.writer.commit(put(f"large/{number}", random_bytes(4096)), deadline=soon())
+        await world.wait_direct()
+        assert world.reader._members != first
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "none"])
+async def test_a_listing_has_the_last_write_and_the_leader_does_not_run_it(monkeypatch, role):
+    here, is_local = set(), Channel.is_local.fget
+    monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
+    monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
+    monkeypatch.setattr("metaraft.direct.reader.SKIPPED_S", 0)
+    async with running(timings=Timings(**PATIENT | {"heartbeat_s": 0.45})) as world:
+        leader, direct = world.writer.leader, 0
+        if role != "none":
+            here.add(f"meta-{leader if role == 'leader' else leader % 3 + 1}")
+            await until(lambda: world.reader._members)
+        channel = world.client.channel(leader)
+        for size in range(1, 41):
+            await world.write(bytes(size))
+            if found := await world.reader.read(ListObjects("b"), DEFAULT_SPACE, 0, channel):
+                assert [one.size for one in found[0].objects] == [size]
+                direct += 1
+        assert direct > 30  # a busy member may leave some
 
 
 async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself(monkeypatch) -> None:
@@ -271,7 +294,7 @@ async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_w
         for number in range(50):
             await world.write(b"%d" % number)
             assert await world.read() == b"%d" % number
-        await until(lambda: world.reader.get_object(QUERY, DEFAULT_SPACE, 0, world.client.channel(leader)))
+        await until(lambda: world.reader.read(QUERY, DEFAULT_SPACE, 0, world.client.channel(leader)))
 
         monkeypatch.setattr(client._Call, "send", noting)
         async with trio.open_nursery() as nursery:

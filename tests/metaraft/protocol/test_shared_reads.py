@@ -20,8 +20,8 @@ LATER_PAGE = ListChunks(bytes(SCHEME_BYTES + CHUNK_ID_BYTES), lacking=1)
 
 
 async def test_all_current_members_answer_a_search(monkeypatch):
-    asked, run_query = set(), Store.run_query
-    monkeypatch.setattr(Store, "run_query", lambda store, query: asked.add(store) or run_query(store, query))
+    asked, answer = set(), Store.answer
+    monkeypatch.setattr(Store, "answer", lambda store, *rest: asked.add(store) or answer(store, *rest))
     with cluster_folder() as config:
         async with members_of(config) as (_, client):
             await client.commit(Touch(), deadline=soon())

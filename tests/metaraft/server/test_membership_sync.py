@@ -12,7 +12,6 @@ from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, Method
 from metaraft.server.membership_sync import MembershipSync
-from metaraft.storage.applier import DiskFailed
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership, store_directory
 from tests.metaraft.cluster import SMALL, cluster_folder, identity
@@ -33,14 +32,6 @@ def seating_of(config: Config, store: Store, channels: dict[int, Channel]) -> Me
     connections = MemberChannels(config, identity(config, node.name), lambda _slot, _up: None)
     connections.by_slot.update(channels)
     return MembershipSync(config, node, node.incarnation, store, connections, callers=PeerAuthorizer(config))
-
-
-async def test_an_unreadable_database_ends_the_process_as_a_disk_failure() -> None:
-    with cluster_folder() as config:
-        store = store_of(config)
-        store.close()
-        with pytest.raises(DiskFailed):
-            await seating_of(config, store, {}).run()
 
 
 async def test_a_member_with_an_undecodable_response_is_asked_again_later() -> None:

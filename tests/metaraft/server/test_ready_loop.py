@@ -64,6 +64,7 @@ class GatedDatabase:
     """Its results are `Done` with the entry's index; executes and commits only while its gates are open, on a slow
     disk."""
 
+    readers = None
     commit_s = 2 * INLINE_S_MAX
 
     def __init__(self) -> None:
@@ -112,7 +113,7 @@ class GatedDatabase:
         self.spent_s += self.commit_s
         self.applied = self._executed
 
-    def run_query(self, ask: bytes) -> Answer:
+    def run_query_nowait(self, ask: bytes) -> Answer:
         """The applied index."""
         return Answer(encode([ask, self.applied]), 0)
 

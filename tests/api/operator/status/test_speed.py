@@ -34,3 +34,11 @@ async def test_the_advice_names_the_cause(monkeypatch):
             monkeypatch.setattr(ReadyLoop, "usual_sync", sync)
             texts = [one["text"] for one in (await w.facts())["findings"] if one["subject"] == "speed"]
             assert all(part in text for part, text in zip(expected, texts, strict=True))
+
+
+async def test_a_large_database_needs_advice_only_on_a_slow_drive(monkeypatch):
+    monkeypatch.setattr("metaraft.storage.database.memory_bytes", lambda: 0)
+    async with watched(members=1, chunkds=1) as w:
+        for page_s, is_advised in ((0.0005, False), (0.008, True)):
+            monkeypatch.setattr("metaraft.rows.cold_pages.ColdPages.page_s", page_s)
+            assert any("does not fit into memory" in one["text"] for one in (await w.facts())["findings"]) == is_advised

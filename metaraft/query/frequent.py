@@ -1,0 +1,137 @@
+"""The queries of frequent requests, which an API process also answers itself (`metaraft.direct`). Pure reads.
+
+They are apart from `metaraft.query.dispatch`, whose modules would cost each API process 2 MiB.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from metaraft.protocol import queries
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.quotas import CheckRoom
+from metaraft.protocol.results import Failed
+from metaraft.query import (
+    list_uploads,
+    objects,
+    quotas,
+)
+from metaraft.query.bucket_snapshots import (
+    list_view_objects,
+    list_view_versions,
+)
+from metaraft.query.list_objects import list_objects
+from metaraft.query.list_versions import list_versions
+from metaraft.query.search import find_objects, find_view_objects
+from metaraft.query.stripes import get_stripes
+from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
+from metaraft.rows.bucket_snapshots.view import View, view_of_alias
+from metaraft.rows.lookups import (
+    decode_usage,
+    find_bucket,
+    is_converting,
+)
+from metaraft.rows.rewrites import find_progress
+from metaraft.rows.savings import find_saving
+from metaraft.rows.schema import (
+    Kind,
+    Reader,
+    bucket_key,
+    setting_key,
+)
+from metaraft.rows.thread_reader import ThreadReader
+
+_SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
+
+type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
+"""Takes the rows, the space, the query and the most rows to scan."""
+
+
+def in_bucket(
+    read: Callable[[Reader, Bucket, Any, int], QueryResult],
+) -> QueryFunction:
+    """Wrap the function of a query on a bucket: pass the bucket that the query names, or refuse NoSuchBucket."""
+
+    def read_in_bucket(rows: Reader, _space: int, query: Any, rows_max: int) -> QueryResult:
+        bucket = find_bucket(rows, query.bucket)
+        return bucket if isinstance(bucket, Failed) else read(rows, bucket, query, rows_max)
+
+    return read_in_bucket
+
+
+def or_alias(
+    read: Callable[[Reader, Bucket, Any, int], QueryResult],
+    read_past: Callable[[View, Any, int], QueryResult] | None = None,
+) -> QueryFunction:
+    """As `in_bucket`, for a query that may name an alias. Without `read_past`, it reads what the bucket has now."""
+
+    def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
+        bucket = find_bucket(rows, query.bucket)
+        if not isinstance(bucket, Failed):
+            return read(rows, bucket, query, rows_max)
+        view = view_of_alias(rows, space, query.bucket)
+        if isinstance(view, Failed):
+            return view
+        return read(rows, view.bucket, query, rows_max) if read_past is None else read_past(view, query, rows_max)
+
+    return read_in_bucket
+
+
+def _no_uploads(view: View, _query: queries.uploads.ListUploads, _rows_max: int) -> QueryResult:
+    return queries.uploads.UploadsFound(view.bucket, (), (), None)
+
+
+def _paged(read: QueryFunction) -> QueryFunction:
+    """Wrap the function of a listing, so that a slow drive shortens its page."""
+
+    def read_page(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
+        page = partial(read, rows, space, query)
+        return rows.listing(page, rows_max) if isinstance(rows, ThreadReader) else page(rows_max)
+
+    return read_page
+
+
+def usage_of(rows: Reader, bucket: Bucket) -> Usage:
+    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
+    return Usage() if row is None else decode_usage(row)
+
+
+def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
+    bucket = find_bucket(rows, query.name)
+    if isinstance(bucket, Failed):
+        view = view_of_alias(rows, space, query.name)
+        if isinstance(view, Failed):
+            return view
+        snapshot = snapshot_at(rows, view.bucket, view.revision)
+        usage = usage_of(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
+        return queries.buckets.BucketFound(view.bucket, usage)
+    converting, rewriting = is_converting(rows, bucket), find_progress(rows, bucket)
+    saved_bytes = find_saving(rows, bucket.space, bucket.bucket_id)
+    return queries.buckets.BucketFound(bucket, usage_of(rows, bucket), converting, rewriting, saved_bytes)
+
+
+def _get_bucket_setting(
+    rows: Reader, bucket: Bucket, query: queries.buckets.GetBucketSetting, _rows_max: int
+) -> QueryResult:
+    value = None
+    if 0 < len(query.name) <= _SETTING_NAME_CHARACTERS_MAX:
+        value = rows.get(setting_key(bucket.space, bucket.bucket_id, query.name))
+    return queries.buckets.BucketSettingFound(bucket, value)
+
+
+FREQUENT: dict[type[Any], QueryFunction] = {
+    queries.buckets.GetBucket: _get_bucket,
+    queries.buckets.GetBucketSetting: or_alias(_get_bucket_setting),
+    queries.objects.GetObject: objects.get_object,
+    queries.objects.GetParts: objects.get_parts,
+    queries.chunks.GetHolders: objects.get_holders,
+    queries.stripes.GetStripes: get_stripes,
+    queries.objects.ListObjects: _paged(or_alias(list_objects, list_view_objects)),
+    queries.objects.ListVersions: _paged(or_alias(list_versions, list_view_versions)),
+    queries.objects.FindObjects: _paged(or_alias(find_objects, find_view_objects)),
+    queries.uploads.GetUpload: in_bucket(list_uploads.get_upload),
+    queries.uploads.ListParts: in_bucket(list_uploads.list_parts),
+    queries.uploads.ListUploads: or_alias(list_uploads.list_uploads, _no_uploads),
+    CheckRoom: in_bucket(quotas.check_room),
+}

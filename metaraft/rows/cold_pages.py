@@ -1,0 +1,162 @@
+"""Keeps an event loop from waiting for **cold** pages of a database, which are not in the page cache.
+
+LMDB reads through a map, so a thread learns of a cold page only by waiting for it. A database therefore counts as cold
+while it is large, and for some seconds after any slow page fault. It is then read in threads: py-lmdb releases the GIL
+for each lookup. A read on the event loop stops after its first slow fault, and is repeated in a thread.
+"""
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import lmdb
+import trio
+from outcome import Outcome
+
+from cluster.linux import resource
+from metaraft.rows.thread_reader import ThreadReader
+from metaraft.rows.verified_gaps import GapVerifyingReader
+
+SLOW_S = 0.002
+"""Quicker work may have page faults on the event loop, where they cost less than a thread (chosen)."""
+
+COLD_S = 10.0
+"""How long a database counts as cold after a slow fault (chosen)."""
+
+THREADS_MAX = 64
+"""Reads of one process that wait for the drive at the same time (chosen: enough to keep an SSD busy)."""
+
+_SAMPLES = 64
+
+
+class MayBlock(BaseException):
+    """The read must run in a thread. It is no `Exception`, so that no query takes it for an error."""
+
+
+def major_faults() -> int:
+    """How often this thread has waited for a drive to get a page."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
+
+
+class ColdPages:
+    """Whether a database counts as cold in this process."""
+
+    def __init__(self) -> None:
+        self.is_large = False
+        """Whether the database is too large to stay in the page cache."""
+        self._faults_until = -inf
+        self._loop_faults = major_faults()
+        self._waits_s = deque[float](maxlen=_SAMPLES)
+
+    @property
+    def has_faults(self) -> bool:
+        """Whether a slow fault was recent."""
+        return time.monotonic() < self._faults_until
+
+    @property
+    def is_cold(self) -> bool:
+        return self.is_large or self.has_faults
+
+    @property
+    def page_s(self) -> float:
+        """How long the drive takes for a page; 0 without enough recent faults. Busy processors lengthen many waits, so
+        the time is taken from the quicker waits."""
+        waits_s = sorted(self._waits_s.copy())
+        return waits_s[_SAMPLES // 8] if self.has_faults and len(waits_s) == _SAMPLES else 0.0
+
+    def measured[*A, T](self, work: Callable[[*A], T], *arguments: *A) -> T:
+        """Call a function that uses the database, in any thread, and note its faults."""
+        began, before = time.monotonic(), major_faults()
+        result = work(*arguments)
+        if faults := major_faults() - before:
+            self._waits_s.append(((now := time.monotonic()) - began) / faults)
+            if now > began + SLOW_S:
+                self._faults_until = now + COLD_S
+        return result
+
+    def check_loop(self) -> float:
+        """Raises MayBlock if a read on the event loop is slow because of faults. Returns the time of the next check."""
+        now, before, self._loop_faults = time.monotonic(), self._loop_faults, major_faults()
+        if self._loop_faults > before:
+            self._faults_until = now + COLD_S
+            raise MayBlock
+        return now + SLOW_S
+
+
+class Readers:
+    """Runs functions in read transactions of `env`. Both ways raise lmdb.Error, and the errors of the function."""
+
+    def __init__(self, env: lmdb.Environment, pages: ColdPages) -> None:
+        self.env = env
+        self.pages = pages
+        self._free = trio.Semaphore(THREADS_MAX)
+        self._running: set[threading.Lock] = set()
+        self._ended: list[Any] = []
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a read would have to wait for a thread."""
+        return not self._free.value
+
+    def read_nowait[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+        """Read on the event loop. Raises MayBlock."""
+        if self.pages.is_cold:
+            raise MayBlock
+        with self.env.begin() as txn:
+            rows = GapVerifyingReader(txn, time.monotonic() + SLOW_S, self.pages.check_loop)
+            result = read(rows, *arguments)
+        if time.monotonic() > rows.check_at:
+            with suppress(MayBlock):
+                self.pages.check_loop()
+        return result
+
+    async def read_in_thread[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+        """After a cancel the thread finishes its read."""
+        try:
+            self._free.acquire_nowait()
+        except trio.WouldBlock:
+            await self._free.acquire()
+        token, done, outcomes = trio.lowlevel.current_trio_token(), trio.Event(), list[Outcome[T]]()
+        (running := threading.Lock()).acquire()
+        self._running.add(running)
+
+        def end() -> None:
+            self._free.release()
+            done.set()
+
+        def deliver(outcome: Outcome[T]) -> None:
+            outcomes.append(outcome)
+            self._running.remove(running)
+            running.release()
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(end)
+
+        trio.lowlevel.start_thread_soon(lambda: self._read(read, *arguments), deliver)
+        await done.wait()
+        return outcomes.pop().unwrap()
+
+    def _read[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
+        # Taking a reader slot needs a lock, which a paused process could hold forever. An ended transaction keeps its
+        # slot, and py-lmdb reuses the last transaction that was dropped.
+        del self._ended[-1:]
+        with self.env.begin(buffers=True) as txn:
+            result = self.pages.measured(read, ThreadReader(txn), *arguments)
+        self._ended.append(txn)
+        return result
+
+    def join(self) -> None:
+        """Block until the running reads have ended. Closing their database sooner would unmap what they copy."""
+        for running in self._running.copy():
+            with running:
+                pass
+
+    async def aclose(self) -> None:
+        """Close the database once no thread reads it, also after a cancel."""
+        with trio.CancelScope(shield=True):
+            while self._running:
+                await trio.to_thread.run_sync(self.join)
+        self.env.close()

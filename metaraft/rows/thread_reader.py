@@ -1,0 +1,90 @@
+"""Reads a cold database in a thread, without ever holding the GIL while it waits for a page.
+
+py-lmdb touches each 4,096th byte of a value without the GIL, and then copies the value with the GIL (`preload.h`). A
+long value begins after the header of a page, so that can miss its last page.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from hashlib import sha256
+from math import inf
+from typing import cast
+
+import lmdb
+
+from metaraft.rows.verified_gaps import GapVerifyingReader
+
+LISTING_S = 0.5
+"""A page of a listing ends after this time, and the client asks for the rest (chosen: far below an attempt)."""
+
+_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for so many bytes
+
+
+class _Late(Exception):
+    pass
+
+
+class ThreadReader(GapVerifyingReader):
+    """`GapVerifyingReader` in a transaction with `buffers`."""
+
+    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
+        super().__init__(copying(txn))
+
+    def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
+        """A page from at most `rows_max` rows, or from as many as the drive returns in time."""
+        lookups, until = 0, time.monotonic() + LISTING_S
+
+        def count() -> float:
+            nonlocal lookups
+            lookups += 1
+            if time.monotonic() > until:
+                raise _Late
+            return -inf
+
+        self.check_at, self._check = -inf, count
+        try:
+            return read(rows_max)
+        except _Late:
+            pass
+        finally:
+            self.check_at = inf
+        return read(min(lookups, rows_max))  # these rows are cached by now
+
+
+def copying(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
+    """The reading methods of a transaction with `buffers`, with bytes as their results."""
+    return cast("lmdb.Transaction[bytes]", _Transaction(txn))
+
+
+def _copy(value: memoryview) -> bytes:
+    if len(value) > _UNLOCKED_BYTES:
+        sha256(value[-_UNLOCKED_BYTES:])
+    return bytes(value)
+
+
+class _Transaction:
+    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
+        self._txn = txn
+
+    def get(self, key: bytes) -> bytes | None:
+        return None if (value := self._txn.get(key)) is None else _copy(value)
+
+    def cursor(self) -> "_Cursor":
+        return _Cursor(self._txn.cursor())
+
+
+class _Cursor:
+    def __init__(self, cursor: "lmdb.Cursor[memoryview]") -> None:
+        self._cursor = cursor
+        self.set_range, self.first, self.last = cursor.set_range, cursor.first, cursor.last
+        self.next, self.prev = cursor.next, cursor.prev
+
+    def key(self) -> bytes:
+        return bytes(self._cursor.key())
+
+    def item(self) -> tuple[bytes, bytes]:
+        key, value = self._cursor.item()
+        return bytes(key), _copy(value)
+
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        return ((bytes(key), _copy(value)) for key, value in self._cursor)

@@ -1,0 +1,79 @@
+"""When reads leave the event loop, and what they return in threads."""
+
+import itertools
+import threading
+from contextlib import closing
+
+import pytest
+import trio
+
+from metaraft.direct.reader import LISTINGS, LOOKUPS
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.queries.objects import GetObject, ListObjects
+from metaraft.query.frequent import FREQUENT
+from metaraft.rows import cold_pages, thread_reader
+from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
+from metaraft.rows.lmdb import LmdbRows, open_environment
+from metaraft.rows.schema import versions_key
+from metaraft.storage.prefetch import _written_keys, prefetch_command
+from tests.metaraft.metadata import put, with_bucket
+
+
+@pytest.fixture
+def readers(tmp_path):
+    metadata = with_bucket()
+    for key in "abc":
+        metadata.do(put(key, bytes(4000)))
+    with closing(open_environment(tmp_path, 1 << 24, create=True)) as env:
+        with env.begin(write=True) as txn:
+            for row in metadata.rows.scan(b"", b"\xff"):
+                LmdbRows(txn, 0).put(*row)
+        yield Readers(env, ColdPages())
+
+
+def listing(rows, after=""):
+    return FREQUENT[ListObjects](rows, 1, ListObjects("b", after=after), 100)
+
+
+def test_each_frequent_query_is_read_directly():
+    assert {GetObject, *LISTINGS, *LOOKUPS} == FREQUENT.keys()
+
+
+async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, monkeypatch):
+    monkeypatch.setattr(cold_pages, "SLOW_S", -1)
+    monkeypatch.setattr(thread_reader, "LISTING_S", 1000)
+    monkeypatch.setattr(cold_pages, "major_faults", lambda: 0)
+    page = readers.read_nowait(listing)
+    monkeypatch.setattr(cold_pages, "major_faults", itertools.count(1).__next__)
+    with pytest.raises(MayBlock):
+        readers.read_nowait(listing)
+    assert readers.pages.is_cold
+    assert await readers.read_in_thread(listing) == page
+
+
+async def test_a_slow_drive_shortens_pages_and_no_key_is_lost(readers, monkeypatch):
+    monkeypatch.setattr(thread_reader, "LISTING_S", -1)
+    pages, after = [], ""
+    while after is not None:
+        page = await readers.read_in_thread(listing, after)
+        pages.append([one.key for one in page.objects])
+        after = page.next_after
+    assert pages == [["a"], ["b"], ["c"]]
+
+
+async def test_a_read_that_waits_delays_no_other_and_keeps_its_database_open_after_a_cancel(readers):
+    gate, pages = threading.Event(), []
+    with trio.move_on_after(0):
+        await readers.read_in_thread(lambda rows: gate.wait() and pages.append(listing(rows)))
+    assert (await readers.read_in_thread(listing)).objects
+    trio.lowlevel.current_trio_token().run_sync_soon(gate.set)
+    await readers.aclose()
+    assert pages
+
+
+@pytest.mark.parametrize("command", [put("a"), DeleteObject("b", "a")])
+async def test_a_prefetch_finds_the_rows_of_a_command_and_ignores_nonsense(readers, command):
+    keys = await readers.read_in_thread(_written_keys, Envelope(1, 1, b"", 0, command))
+    assert any(key.startswith(versions_key(1, 1, b"a")) for key in keys)
+    await prefetch_command(readers, b"\xc1")
