@@ -189,8 +189,7 @@ class Channel:
         session = self._session
         if session is None or len(body) > self._limits.frame_bytes_max or session.queue.full(HEADER_BYTES + len(body)):
             return False
-        session.queue.put(encode(Kind.ONE_WAY, method, 0, body))
-        session.queue.flush()
+        session.queue.send(encode(Kind.ONE_WAY, method, 0, body))
         return True
 
     @property

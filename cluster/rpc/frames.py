@@ -155,7 +155,7 @@ class FrameParser:
             stop = start + 4 + size
             if stop > end:
                 break
-            body = bytes(view[start + header_bytes : stop])
+            body = view[start + header_bytes : stop].tobytes()
             frames.append(Frame(kind, method, request_id, remaining_ms, trace, space, body))
             start = stop
         if start < end:

@@ -37,6 +37,22 @@ class SendQueue:
         self.bytes += len(frame)
         return ticket
 
+    def send(self, frame: bytes) -> None:
+        """As `put` and `flush`, in less time if the queue is empty. Never raises."""
+        if self.bytes or self.broken is not None:
+            self.put(frame)
+            self.flush()
+            return
+        sent = 0
+        try:
+            sent = self._connection.send_nowait(frame)
+        except trio.BrokenResourceError as error:
+            self.broken = error
+        if sent < len(frame):
+            self._rest, self.bytes = memoryview(frame)[sent:], len(frame) - sent
+        if self.bytes or self._connection.unsent:
+            self.wake()
+
     def withdraw(self, ticket: int) -> bool:
         """Remove a frame from the queue. False: a send has taken it."""
         frame = self._queued.pop(ticket, None)

@@ -7,10 +7,12 @@ an exception in a handler is logged, and its caller gets an error.
 """
 
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from typing import NoReturn
 
+import msgspec
 import trio
 
 from cluster.config import Address
@@ -38,7 +40,7 @@ from cluster.rpc.sockets import Listener, open_listener
 from cluster.rpc.streams import Connection
 from cluster.rpc.transfer import TransferPool, TransferStream
 
-__all__ = ["Channel", "Peer", "Reply", "Request", "Service", "TransferPool", "TransferStream", "serve"]
+__all__ = ["Channel", "Peer", "Reply", "Request", "Responses", "Service", "TransferPool", "TransferStream", "serve"]
 
 _ACCEPT_PAUSE_S = 0.1
 """Pause after the process ran out of file descriptors: other tasks may close some."""
@@ -86,20 +88,17 @@ class Request:
             raise Refused(code, message) from error
 
 
-class Reply:
+class Reply(msgspec.Struct, eq=False):
     """The response of an inline handler: given once, at once or later, from the same trio run; never waits.
 
     A response that is no longer `wanted` is dropped.
     """
 
-    __slots__ = ("_given", "_request_id", "_session", "on_given")
-
-    def __init__(self, session: "_Session", request_id: int) -> None:
-        self._session = session
-        self._request_id = request_id
-        self._given = False
-        self.on_given: Callable[[TrilithError | None], None] | None = None
-        """Called with the error, or None."""
+    _session: "_Session"
+    _request_id: int
+    _given: bool = False
+    on_given: Callable[[TrilithError | None], None] | None = None
+    """Called with the error, or None."""
 
     @property
     def wanted(self) -> bool:
@@ -125,6 +124,21 @@ class Reply:
             session.respond(kind, request_id, body)
 
 
+class Responses:
+    """The responses that a service gives, on any of its connections, while it handles received frames. They leave
+    together afterwards, without a change of tasks."""
+
+    def __init__(self) -> None:
+        self.is_gathering = False
+        self.queues: dict[SendQueue, None] = {}  # a set in a repeatable order
+
+    def flush(self) -> None:
+        """Send the responses that were gathered so far."""
+        for queue in self.queues:
+            queue.flush()
+        self.queues.clear()
+
+
 @dataclass(frozen=True)
 class Service:
     """What a listener serves, by method number.
@@ -144,6 +158,7 @@ class Service:
     transfers: Mapping[int, Callable[[Request, TransferStream], Awaitable[None]]] = field(default_factory=dict)
     on_peer: Callable[[Peer, bool], None] = lambda _peer, _connected: None
     on_received: Callable[[], None] = lambda: None
+    responses: Responses = field(default_factory=Responses)
 
 
 async def serve(
@@ -243,7 +258,7 @@ class _Server:
         if failure is not None and not stream.reusable:
             _log.info("transfer_failed", peer=request.peer.name, code=failure.code, reason=failure.message)
         elif failure is not None:
-            stream.deadline = float("inf")
+            stream.deadline = inf
             await stream.send_error(failure)
 
 
@@ -261,7 +276,7 @@ class _Session:
         self._context = b""
         self._queue = SendQueue(connection, server.limits.rpc_send_queue_bytes_max, server.timings.transfer_idle_s)
         connection.limit_record_time(server.timings.transfer_idle_s)
-        self._reading = False
+        self._responses = server.service.responses
 
     async def run(self) -> None:
         """Run until the connection ends. Raises BrokenResourceError or FrameError."""
@@ -283,14 +298,13 @@ class _Session:
 
     def respond(self, kind: Kind, request_id: int, body: bytes) -> None:
         """Queue a response; if it is too long, or the queue is full, an error takes its place."""
-        queue = self._queue
-        failure = _unsendable(len(body), self._server.limits, full=queue.full(HEADER_BYTES + len(body)))
-        if failure is not None:
-            kind, body = Kind.ERROR, encode_error(failure)
+        queue, limits, size = self._queue, self._server.limits, len(body)
+        if size > limits.frame_bytes_max or queue.full(HEADER_BYTES + size):
+            kind, body = Kind.ERROR, encode_error(_unsendable(size, limits))
         queue.put(encode(kind, 0, request_id, body))
-        if self._reading:
-            return
-        if self.replies or self._tasks:
+        if self._responses.is_gathering:
+            self._responses.queues[queue] = None
+        elif self.replies or self._tasks:
             queue.wake()  # the writer task joins this frame with other responses
         else:
             queue.flush()
@@ -307,21 +321,27 @@ class _Session:
         half = queue.bytes_max // 2
         try:
             while data := memoryview(await connection.receive()):
-                now = trio.current_time()
-                self._reading = True
-                for frame in parser.feed(data):
-                    self._receive(frame, now, nursery)
-                    if queue.bytes > half:  # let the peer read some responses before more requests are handled
-                        self._service.on_received()
-                        self._reading = False
-                        queue.flush()
-                        await queue.wait_for_space(half)
-                        self._reading = True
-                self._service.on_received()
-                self._reading = False
-                queue.flush()
+                now, frames = trio.current_time(), iter(parser.feed(data))
+                while not self._receive_some(frames, half, now, nursery):
+                    await queue.wait_for_space(half)  # the peer must read responses before more requests are handled
         except trio.BrokenResourceError as error:
             raise queue.broken or error from None
+
+    def _receive_some(self, frames: Iterator[Frame], queued_max: int, now: float, nursery: trio.Nursery) -> bool:
+        """Handle frames until the send queue has more than `queued_max` bytes. Returns whether none is left."""
+        responses, is_done = self._responses, True
+        responses.is_gathering = True
+        try:
+            for frame in frames:
+                self._receive(frame, now, nursery)
+                if self._queue.bytes > queued_max:
+                    is_done = False
+                    break
+            self._service.on_received()
+        finally:
+            responses.is_gathering = False
+            responses.flush()
+        return is_done
 
     def _receive(self, frame: Frame, now: float, nursery: trio.Nursery) -> None:
         kind, method, request_id = frame.kind, frame.method, frame.request_id
@@ -344,7 +364,7 @@ class _Session:
         elif kind == Kind.ONE_WAY:
             if (one_way := self._service.one_way.get(method)) is None:
                 raise FrameError(f"{self._service.name} has no message {method}")
-            one_way(Request(frame, float("inf"), self._peer))
+            one_way(Request(frame, inf, self._peer))
         elif kind == Kind.CANCEL:
             self.replies.pop(request_id, None)
             running = self._tasks.get(request_id)
@@ -401,7 +421,7 @@ def _no_such_method(service: Service, method: int) -> Refused:
     return Refused("NoSuchMethod", f"{service.name} has no method {method} of this kind")
 
 
-def _unsendable(size: int, limits: Limits, *, full: bool) -> OutcomeUnknown | None:
+def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
     """Why a response cannot be sent. The outcome is unknown to the caller: the request was handled."""
     if size > limits.frame_bytes_max:
         _log.error("response_too_large", size=size, limit=limits.frame_bytes_max)
@@ -410,14 +430,12 @@ def _unsendable(size: int, limits: Limits, *, full: bool) -> OutcomeUnknown | No
             f"the response has {size} bytes, more than frame_bytes_max",
             limit={"frame_bytes_max": limits.frame_bytes_max},
         )
-    if full:
-        return OutcomeUnknown(
-            "AnswerDropped",
-            "the send queue was full: the caller does not read its responses",
-            retry_after_s=1.0,
-            limit={"rpc_send_queue_bytes_max": limits.rpc_send_queue_bytes_max},
-        )
-    return None
+    return OutcomeUnknown(
+        "AnswerDropped",
+        "the send queue was full: the caller does not read its responses",
+        retry_after_s=1.0,
+        limit={"rpc_send_queue_bytes_max": limits.rpc_send_queue_bytes_max},
+    )
 
 
 def _failure(service: Service, request: Request, error: Exception) -> TrilithError:

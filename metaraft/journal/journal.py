@@ -518,7 +518,7 @@ class Journal:
             size = end - segment.allocated + self._piece_bytes
             disk.allocate(fd, segment.allocated, size)
             segment.allocated += size
-        if self.pads and end > segment.padded and batch.successor is None:
+        if self.pads and end > segment.padded and batch.successor is None and len(data) < _PADDED_BYTES // 2:
             segment.padded = min(end + _PADDED_BYTES, segment.allocated)
             data += bytes(segment.padded - end)
         write_all(disk, fd, data, batch.position)

@@ -142,10 +142,10 @@ def decode_message(body: bytes | memoryview, bytes_max: int) -> tuple[str, Messa
 
 def invalid(message: Message) -> str | None:
     """Why no member can have sent this, or None. (Numbers have 63 bits and are not negative; terms never fall.)"""
-    numbers = [value for value in msgspec.structs.astuple(message) if type(value) is int]
-    if min(numbers) < 0 or max(numbers) >= _NUMBERS_MAX:
-        return f"a number is out of range: {min(numbers)} to {max(numbers)}"
-    if not isinstance(message, AppendEntries):
+    for value in msgspec.structs.astuple(message):
+        if type(value) is int and not 0 <= value < _NUMBERS_MAX:
+            return f"a number is out of range: {value}"
+    if type(message) is not AppendEntries:
         return None
     if message.prev_index < 1:
         return f"entries follow index {message.prev_index}; the first index is 1"

@@ -27,7 +27,7 @@ from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
-from cluster.rpc.server import Reply, Request, Service
+from cluster.rpc.server import Reply, Request, Responses, Service
 from cluster.tasks import in_thread
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
@@ -212,6 +212,7 @@ class Member:
                 timings=config.timings,
                 limits=config.limits,
             )
+        responses = Responses()
         self.ready_loop = ReadyLoop(
             core,
             self.journal,
@@ -223,6 +224,7 @@ class Member:
             wall_ms=wall_ms,
             on_membership=self._membership_sync.redial,
             publish=self._direct.publish,
+            flush_responses=responses.flush,
         )
         snapshots = self._snapshots
         service = traced(
@@ -256,6 +258,7 @@ class Member:
                 },
                 transfers={Method.BACKUP: self._backups.send, Method.DIRECT: self._direct.serve},
                 on_received=self.ready_loop.step_nowait,
+                responses=responses,
             ),
             open_exporter("metaraft", self._me.name),
         )

@@ -22,10 +22,12 @@ from cluster.limits import Limits
 from metaraft.protocol.clock import Reading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import SetBackupSchedule
+from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Resume
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
+from metaraft.protocol.model import Inline
 from metaraft.storage.applier import Executed
 
 SHORT_COMMANDS_MAX = 64
@@ -112,7 +114,9 @@ class ProposalQueue:
         if not isinstance(envelope, Envelope):
             reply.error(envelope)
             return False
-        if len(body) > NESTED_BYTES_MIN:
+        command = envelope.command
+        content = command.body.data if type(command) is PutObject and type(command.body) is Inline else b""
+        if len(body) - len(content) > NESTED_BYTES_MIN:
             body = encode(envelope)
         self.pending += 1
         self._waiting_bytes += len(body)
@@ -124,23 +128,23 @@ class ProposalQueue:
         `reading`. `proposed` must follow."""
         assert not self._taken, "batches were taken and never noted as proposed"
         batches: list[bytes] = []
-        while self._waiting and len(batches) < entries_max:
+        while (waiting := self._waiting) and len(batches) < entries_max:
             bodies: list[msgspec.Raw] = []
             envelopes: list[Envelope] = []
             replies: list[Reply] = []
             left = self._limits.entry_bytes_max - BATCH_BYTES_MIN
             count_max = SHORT_COMMANDS_MAX if self.short else self._limits.proposals_pending_max
-            while self._waiting and (not envelopes or len(self._waiting[0][0]) <= left):
-                if len(envelopes) == count_max:
+            while waiting and len(bodies) < count_max:
+                body, envelope, deadline, reply = waiting[0]
+                if (size := len(body)) > left and bodies:
                     break
-                body, envelope, deadline, reply = self._waiting.popleft()
+                waiting.popleft()
+                self._waiting_bytes -= size
                 if deadline <= now:
                     self.pending -= 1
-                    self._waiting_bytes -= len(body)
                     reply.error(Unavailable("DeadlineExceeded", "the deadline passed before it was proposed"))
                     continue
-                left -= len(body)
-                self._waiting_bytes -= len(body)
+                left -= size
                 bodies.append(msgspec.Raw(body))
                 envelopes.append(envelope)
                 replies.append(reply)

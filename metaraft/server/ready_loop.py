@@ -121,11 +121,14 @@ class ReadyLoop:
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
         publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
+        flush_responses: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status, the
         applied index and `UnappliedKeys.keys` when one may have changed, before anything is sent. `send` gets a
         `SlowSync` from another thread if the event loop is blocked. That needs idle connections, so no sync blocks the
-        event loop while `is_sending`."""
+        event loop while `is_sending`. `flush_responses` is called between two steps of one `step_nowait`."""
+        self._flush_responses = flush_responses
+        self._is_stepping = False  # in `step_nowait`
         self._watch = SyncWatch(timings.heartbeat_s, self._on_slow_sync)
         self._is_sending = is_sending
         self._slow_sync_s, self._slow_sync_until = 0.0, -inf
@@ -145,7 +148,7 @@ class ReadyLoop:
             is_awaited=self._logic.is_awaited,
             watched=partial(self._watch.call, stops_steps=False),
             may_block=self._may_block,
-            begin=lambda: database.begin_in_thread() if self._is_only_voter else None,
+            is_alone=lambda: self._is_only_voter,
             on_full=self._on_database_stuck,
             proposed=self.commits.batch_at,
             readers=database.readers,
@@ -286,17 +289,23 @@ class ReadyLoop:
         """
         if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.waiting):
             return
+        self._is_stepping = True
         try:
-            if self._wake.sleeps and self._has_space(self._needed(self._inbox)):
+            while self._wake.sleeps and self._has_space(self._needed(self._inbox)):
                 inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
                 ready = self._begin_step(inbox)
-                if self._finish_step_nowait(ready):
+                if not self._finish_step_nowait(ready):
+                    self._unfinished = ready
+                    break
+                if not self._logic.can_propose:
                     self._wake.ring_at(self._next_wakeup())
                     return
-                self._unfinished = ready
+                self._flush_responses()  # the next step blocks for its sync
             self._confirm_reads_alone()
         except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
             self._unfinished = error
+        finally:
+            self._is_stepping = False
         self._wake.ring()
 
     def send_commit(self, slot: int) -> None:
@@ -441,9 +450,9 @@ class ReadyLoop:
 
     def _needed(self, inbox: list[tuple[int, str, Message]]) -> int:
         need = sum([journal_bytes(message) for _, _, message in inbox])
-        if self.commits.waiting:
+        if waiting_bytes := self.commits.waiting_bytes:
             need += ENTRIES_IN_FLIGHT_MAX * (RECORD_BYTES + BATCH_BYTES_MIN)
-            need += min(self.commits.waiting_bytes, ENTRIES_IN_FLIGHT_MAX * self._limits.entry_bytes_max)
+            need += min(waiting_bytes, ENTRIES_IN_FLIGHT_MAX * self._limits.entry_bytes_max)
         return need
 
     def _has_space(self, need: int) -> bool:
@@ -462,7 +471,7 @@ class ReadyLoop:
         status = ready.status
         assert status.term >= before.term, "a term never decreases"
         assert before.commit <= status.commit <= status.last_index, "a committed entry stays in the log"
-        if (before.state, before.term, before.leader) != (status.state, status.term, status.leader):
+        if before.state != status.state or before.term != status.term or before.leader != status.leader:
             _log.info("role_changed", role=status.state, term=status.term, leader=status.leader, commit=status.commit)
             self._answered.set()
             note_activity()
@@ -496,7 +505,7 @@ class ReadyLoop:
         self._logic.executed(done)
         if not self.commits.pending:
             self._answered.set()
-        if self._logic.can_propose:
+        if not self._is_stepping and self._logic.can_propose:
             self._wake.ring()
 
     def _on_applied(self) -> None:

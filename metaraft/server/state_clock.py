@@ -11,6 +11,7 @@
 """
 
 import ctypes
+import math
 import time
 from collections.abc import Callable
 
@@ -18,6 +19,9 @@ from metaraft.protocol.clock import Reading
 
 _SLEEP_S_MIN = 1.0
 """The two clocks are read one after the other: a smaller difference is no sleep."""
+
+_ASK_KERNEL_S = 0.5
+"""How often a leader checks whether its wall clock has become synchronized (chosen)."""
 
 _TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
 _libc = ctypes.CDLL(None)
@@ -42,7 +46,7 @@ class StateClock:
         """`asleep` returns the seconds that the monotonic clock leaves out."""
         self._asleep = asleep
         self._synchronized = synchronized
-        self._was_synchronized = False
+        self._ask_kernel_at = -math.inf
         self._slept = 0.0
         self._at_us = 0  # state time as of _now; whole microseconds, because a rounding error could run back
         self._now = 0.0
@@ -67,8 +71,10 @@ class StateClock:
     def read(self, now: float, wall_ms: int) -> Reading:
         """The leader's reading for its next entry (`metaraft.protocol.clock`)."""
         before_ms, self._read_ms = self._read_ms, round(self._awake(now) * 1000)
-        ends_pause = not self._was_synchronized and self._synchronized()
-        self._was_synchronized |= ends_pause
+        ends_pause = False
+        if now >= self._ask_kernel_at:
+            ends_pause = self._synchronized()
+            self._ask_kernel_at = math.inf if ends_pause else now + _ASK_KERNEL_S
         return Reading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
 
     def stamp(self, now: float, wall_ms: int) -> int:

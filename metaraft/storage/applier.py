@@ -69,6 +69,9 @@ LINGER_ENTRIES_MAX = 32
 OPEN_S = 0.05
 """How long the leader's transaction takes further slices (chosen: watches of feeds wait for its end)."""
 
+LARGE_BYTES_MIN = 64 * 1024
+"""The leader commits so many bytes of entries in a thread, and proposes further entries meanwhile (chosen)."""
+
 ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
 
@@ -121,6 +124,9 @@ class Database(Protocol):
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Begin or continue a transaction with these entries; returns the results of each. `commit` must follow, in
         the same thread. Raises OSError: if the disk was full (`cluster.disk.FULL`) the whole transaction is undone."""
+
+    def begin_in_thread(self) -> DriveThread:
+        """Begin a transaction for `execute`, whose `commit` must run in the returned thread."""
 
     def commit(self) -> None:
         """End the transaction (blocking). Raises OSError, as `execute`."""
@@ -177,7 +183,7 @@ class Applier:
         watched: Callable[[Callable[[], Any]], Any] = lambda call: call(),
         may_block: Callable[[], bool] = lambda: True,
         readers: Readers | None = None,
-        begin: Callable[[], DriveThread | None] = lambda: None,
+        is_alone: Callable[[], bool] = lambda: False,
         on_full: Callable[[], None] = lambda: None,
         proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
     ) -> None:
@@ -185,12 +191,13 @@ class Applier:
         `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet.
         `is_awaited`: whether a client waits for an entry up to an index; if not, `on_executed` gets no results.
         `readers` prefetch for a cold database.
-        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `begin` may
-        begin such a transaction in a thread, which then commits it. `on_full` is called while no entry fits.
+        `watched` runs each commit. `may_block`: whether a quick disk may be synced on the event loop. `is_alone`:
+        whether this is the only voter, which commits in a thread. `on_full` is called while no entry fits.
         `proposed` returns the batch with an index and a term, if that is decoded already."""
         self._proposed = proposed
         self._open: _Transaction | None = None  # on the event loop, while it takes further slices
-        self._begin = begin
+        self._is_alone = is_alone
+        self._was_large = False  # the last transaction on the event loop
         self._on_full = on_full
         self._commit = partial(watched, database.commit)
         self._may_block = may_block
@@ -325,16 +332,18 @@ class Applier:
             report = partial(on_loop, self._executed)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
-            thread = self._begin()
-            factor = 1 if thread is None else _ALONE_FACTOR
+            is_alone = self._is_alone()
+            thread = self._database.begin_in_thread() if is_alone or (stays_open and self._was_large) else None
+            factor = _ALONE_FACTOR if is_alone else 1
             self._executed(entries, self._execute(entries))
             if stays_open and self._execute_following(transaction, self._executed):
                 await self._keep_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
             commit = partial(self.latency.timed, self._commit, min(transaction.slices, factor * _SHARES_MAX))
+            self._was_large = transaction.size >= LARGE_BYTES_MIN
             if thread is None:
                 commit()
-            elif not thread.call_briefly(commit):
+            elif not thread.call_briefly(commit, blocks=not self._was_large):
                 with trio.CancelScope(shield=True):
                     await thread.wait()
         self.applied = transaction.last

@@ -29,10 +29,10 @@ class DriveThread:
         self._start(function)
         self._join(-1)
 
-    def call_briefly(self, function: Callable[[], None]) -> bool:
-        """Returns whether the call has ended. Otherwise `wait` must follow."""
+    def call_briefly(self, function: Callable[[], None], *, blocks: bool = True) -> bool:
+        """Returns whether the call has ended. Otherwise `wait` must follow, as it must without `blocks`."""
         self._start(function)
-        return self._join(BLOCK_S_MAX)
+        return blocks and self._join(BLOCK_S_MAX)
 
     async def wait(self) -> None:
         """Wait for the end of the running call, and raise its error."""
