@@ -520,7 +520,7 @@ class Journal:
             segment.allocated += size
         if self.pads and end > segment.padded and batch.successor is None and len(data) < _PADDED_BYTES // 2:
             segment.padded = min(end + _PADDED_BYTES, segment.allocated)
-            data += bytes(segment.padded - end)
+            data = data.ljust(segment.padded - batch.position, b"\0")
         write_all(disk, fd, data, batch.position)
         disk.fdatasync(fd)
         if batch.successor is None:

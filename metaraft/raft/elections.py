@@ -123,6 +123,9 @@ class Elector(syncobj.SyncObj):
 
     # ---- campaigning
 
+    def _is_election_due(self) -> bool:
+        return self._SyncObj__raftElectionDeadline <= clock.now + _TIMER_SLACK_S
+
     def _maybe_begin_pre_vote(self) -> None:
         if not _CAMPAIGN_NOW < self._SyncObj__raftElectionDeadline <= clock.now + _TIMER_SLACK_S:
             return

@@ -119,7 +119,8 @@ class Member(Elector):
         else:
             self._maybe_begin_pre_vote()
         led = self.state == LEADER
-        self.doTick(0.0)
+        if led or self._is_election_due():
+            self.doTick(0.0)
         if led and self.state != LEADER:
             self._hand_over_to_best_voter()
         self._cancel_campaign()
