@@ -194,22 +194,19 @@ class Members:
 class RetryState:
     """The attempts of one call: the members excluded in this round, and what is known of the outcome."""
 
+    sent: Send
+    """The latest attempt."""
+
     def __init__(self, members: Members, deadline: float) -> None:
         self.may_have_happened = False
         """A commit was sent and got no response."""
         self._members = members
         self._deadline = deadline
         self._patience_s = 0.0
-        self._sent: Send | None = None
         self._excluded: set[int] = set()
         self._rounds = 0
         self._began = -math.inf  # when the first attempt was made
         self._last: TrilithError | None = None
-
-    @property
-    def sent(self) -> Send:
-        assert self._sent is not None, "something was sent"
-        return self._sent
 
     def patience_s(self, now: float) -> float:
         """The highest patience since the call began."""
@@ -224,8 +221,8 @@ class RetryState:
                 self._began = now
             slot = self._members.pick(self._excluded)
             if slot is not None:
-                self._sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S) + patience_s)
-                return self._sent
+                self.sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S) + patience_s)
+                return self.sent
             self._excluded.clear()
             delay = self._members.backoff(self._rounds)
             self._rounds += 1
