@@ -97,6 +97,8 @@ class NoticeWriter:
         self._incarnation = incarnation
         self._membership: object = None
         self._majority = 0  # of that membership; a notice is made in each step
+        self._votes = False
+        self._keys, self._lacking = 0, encode_keys(0)
         self._led_term = 0
         self._inherited = 0  # covers the entries of all terms before that one
 
@@ -114,13 +116,16 @@ class NoticeWriter:
         membership = status.membership
         if membership is not self._membership:
             self._membership, self._majority = membership, membership.majority
-        votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
+            self._votes = membership.votes(self._slot, self._incarnation)
+        if unapplied_keys is not self._keys:
+            self._keys, self._lacking = unapplied_keys, encode_keys(unapplied_keys)
+        votes = self._votes and membership.index <= status.commit
         if status.may_read and status.term != self._led_term:
             self._led_term, self._inherited = status.term, status.commit
         readable = status.may_read and applied >= self._inherited
         index = membership.index if votes else NO_VOTE
-        lacking, applied = encode_keys(unapplied_keys), applied if offered else NOT_OFFERED
-        notice = Notice(status.term, index, readable, now, lacking, self._majority, applied, status.commit, is_large)
+        lacking, applied = self._lacking, applied if offered else NOT_OFFERED
+        notice = status.term, index, readable, now, lacking, self._majority, applied, status.commit, is_large
         return encode_notice(notice)
 
 
@@ -143,7 +148,8 @@ def _position(key: str) -> int:
     return zlib.crc32(key.encode()) % (8 * _KEY_BYTES)
 
 
-def encode_notice(notice: Notice) -> bytes:
+def encode_notice(notice: tuple[object, ...]) -> bytes:
+    """Encode a `Notice`, or its fields."""
     packed = _NOTICE.pack(*notice)
     return packed + _CHECKSUM.pack(zlib.crc32(packed))
 

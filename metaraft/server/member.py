@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
+import msgspec
 import trio
 
 from cluster.config import Address, Config, MemberConfig
@@ -27,7 +28,7 @@ from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
-from cluster.rpc.server import Reply, Request, Responses, Service
+from cluster.rpc.server import Peer, Reply, Request, Responses, Service
 from cluster.tasks import in_thread
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
@@ -56,6 +57,7 @@ from metaraft.raft.log import LostEntries
 from metaraft.raft.membership import LAG_MAX
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, Message, SlowSync, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
+from metaraft.server import proposals
 from metaraft.server.compaction import Compaction
 from metaraft.server.direct_reads import DirectReads
 from metaraft.server.drive_space import DriveSpace
@@ -105,6 +107,14 @@ def _lasting(refusal: Unavailable | None) -> Unavailable | None:
     return None if refusal is None or refusal.code == "NotLeader" else refusal
 
 
+class _Admission(msgspec.Struct, frozen=True):
+    """The checks that one command has passed. They also hold for the commands that arrived together with it."""
+
+    peer: Peer
+    state_time_ms: int
+    level_max: int | None
+
+
 class Member:
     """One member in this process. The constructor blocks; `run` serves; `close` releases the files."""
 
@@ -135,6 +145,7 @@ class Member:
         self._skewed = False
         self._draining = False
         self._prefetching = 0
+        self._admission: _Admission | None = None
         self._connections = MemberChannels(config, me, lambda slot, up: self.ready_loop.peer_changed(slot, up))  # noqa: PLW0108 - `run` creates the loop
         self._channels = self._connections.by_slot
         self._scrubbed_ms = 0
@@ -257,7 +268,7 @@ class Member:
                     Method.INTRODUCE: self._of_members(self._membership_sync.introduced),
                 },
                 transfers={Method.BACKUP: self._backups.send, Method.DIRECT: self._direct.serve},
-                on_received=self.ready_loop.step_nowait,
+                on_received=self._step,
                 responses=responses,
             ),
             open_exporter("metaraft", self._me.name),
@@ -509,6 +520,9 @@ class Member:
     # ---- requests of clients
 
     def _commit(self, request: Request, reply: Reply) -> None:
+        if self._admission is not None and self._admission.peer is request.peer:
+            self._propose(request, reply, self._admission)
+            return
         self._callers.refuse_chunk_daemons(request)
         if self.store.pages.has_faults and self.ready_loop.leads and self._prefetching < PREFETCHING_MAX:
             self._prefetching += 1
@@ -521,6 +535,10 @@ class Member:
             await prefetch_command(self.store.readers, request.body)
         self._prefetching -= 1
         self._accept(request, reply)
+        self._step()
+
+    def _step(self) -> None:
+        self._admission = None
         self.ready_loop.step_nowait()
 
     def _accept(self, request: Request, reply: Reply) -> None:
@@ -529,19 +547,27 @@ class Member:
             reply.error(Unavailable("ShuttingDown", "this member is shutting down"))
         elif not ready_loop.leads:
             reply.error(not_leader(ready_loop.status.leader))
-        elif refusal := self._reports.refusal_of_all or self._stall(HUNG_S) or self._reserve.refusal(request.body):
+        elif refusal := self._reports.refusal_of_all or self._stall(HUNG_S):
             reply.error(refusal)
         else:
             now = trio.current_time()
-            ready_loop.commits.add(
-                request.body,
-                self._slowdown.timed(reply, now),
-                deadline=request.deadline,
-                state_time_ms=ready_loop.clock.extrapolate(now),
-                level=self.store.level,
-                level_max=self._reports.level_max if self._callers.operates(request.peer) else None,
-                refusal=self._reports.refusal,
-            )
+            level_max = self._reports.level_max if self._callers.operates(request.peer) else None
+            self._admission = _Admission(request.peer, ready_loop.clock.extrapolate(now), level_max)
+            self._propose(request, self._slowdown.timed(reply, now), self._admission)
+
+    def _propose(self, request: Request, reply: proposals.Reply, admission: _Admission) -> None:
+        if refusal := self._reserve.refusal(request.body):
+            reply.error(refusal)
+            return
+        self.ready_loop.commits.add(
+            request.body,
+            reply,
+            deadline=request.deadline,
+            state_time_ms=admission.state_time_ms,
+            level=self.store.level,
+            level_max=admission.level_max,
+            refusal=self._reports.refusal,
+        )
 
     def _read(self, request: Request, reply: Reply) -> None:
         self._add_read(request.body, request, reply)

@@ -2,9 +2,11 @@
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
+from metaraft.protocol.clock import Reading
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.objects import SetAcl
@@ -20,6 +22,7 @@ from metaraft.protocol.iam.model import Entity, Grant
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, decode_commit_response, encode
 from metaraft.protocol.model import Replicated
 from metaraft.server.proposals import NESTED_BYTES_MIN, SHORT_COMMANDS_MAX, ProposalQueue
+from metaraft.state.machine import decode_batch
 from metaraft.storage.applier import Executed
 from tests.metaraft.server.replies import Kept, batch_of, envelope
 
@@ -248,3 +251,12 @@ def test_unknown_fields_of_a_long_envelope_are_dropped_because_they_could_be_nes
     assert add(commits, b"\x9b" + known[1:] + b"\x91" * 1_000_000 + b"\xc0").refusal == ("refused", "BadCommand")
     (data,) = commits.take(1, 0.0, 9)
     assert batch_of(data)[1] == [known]
+
+
+def test_a_decoded_batch_stands_only_for_the_entry_that_was_proposed():
+    queue, checks = ProposalQueue(Limits()), {"level": 1, "level_max": 1, "refusal": None}
+    assert queue.add(envelope(1, not_after_ms=5), Kept(), deadline=1.0, state_time_ms=5, **checks)
+    (entry,) = queue.take(5, 0.0, 1, Reading(6, 1))
+    queue.proposed([(7, 2)], 1)
+    assert queue.batch_at(7, 2) == replace(decode_batch(entry), has_checked_versions=True)
+    assert queue.batch_at(7, 3) is None

@@ -3,6 +3,7 @@
 import errno
 import threading
 from collections.abc import Sequence
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -15,7 +16,15 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.raft.log import Entry
-from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_ENTRIES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
+from metaraft.storage.applier import (
+    INLINE_BYTES_MAX,
+    LARGE_BYTES_MIN,
+    LINGER_ENTRIES_MAX,
+    LINGER_S,
+    SLICE_ENTRIES_MAX,
+    Applier,
+)
+from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put, put_chunks
 from tests.polling import PATIENCE_S, until
@@ -248,3 +257,58 @@ async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(o
     applier.note_read(3)
     await until(lambda: applier.applied == 3)
     assert [database.undone] == database.committed == [[1, 2, 3]]
+
+
+@pytest.fixture
+async def on_quick_disk(nursery, monkeypatch, mock_clock):
+    def start(database):
+        """A leader's applier, whose transactions stay open because the clock stands still."""
+        monkeypatch.setattr(LatencyEstimate, "quick", True)
+        applier = Applier(database, database, on_executed=lambda _: None, on_applied=lambda: None)
+        nursery.start_soon(applier.run)
+        applier.hurry(SLICE_ENTRIES_MAX)
+        return applier
+
+    return start
+
+
+async def test_a_slice_that_does_not_fit_into_an_open_transaction_has_all_executed_again(on_quick_disk):
+    class FullOnce(Transactions):
+        undone = ()
+
+        def execute(self, entries):
+            if self.open and not self.undone:
+                self.undone, self.open = self.open, []
+                raise OSError(errno.ENOSPC, "full")
+            return super().execute(entries)
+
+    applier = on_quick_disk(database := FullOnce([WRITE] * 3))
+    applier.commit_to(1)
+    await trio.testing.wait_all_tasks_blocked()
+    applier.commit_to(2)
+    applier.commit_to(3)
+    assert (database.undone, database.open) == ([1], [])
+    await trio.testing.wait_all_tasks_blocked()
+    assert database.committed == [[1, 2, 3]]
+
+
+async def test_after_a_large_transaction_the_next_is_committed_while_the_event_loop_runs(on_quick_disk):
+    class Gated(Transactions):
+        def begin_in_thread(self):
+            return thread
+
+        def commit(self):
+            assert not self.applied or gate.wait(PATIENCE_S)
+            super().commit()
+
+    gate = threading.Event()
+    with closing(DriveThread()) as thread:
+        applier = on_quick_disk(Gated([put("k", bytes(LARGE_BYTES_MIN))] * 2))
+        for index in (1, 2):
+            applier.commit_to(index)
+            await trio.testing.wait_all_tasks_blocked()
+            applier.note_read(index)
+            await trio.testing.wait_all_tasks_blocked()
+            assert applier.applied == 1
+        gate.set()
+        await applier.wait_applied(2)
