@@ -136,9 +136,12 @@ class Connection:
     def shed(self) -> bool:
         """Count this connection as a surplus one that closes, unless its client has sent a further request.
         A new connection may be about to close anyway, so it counts only if all must close."""
-        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._buffer and self._stream.idle()
+        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_input()
         self.connections.surplus -= is_shed
         return is_shed
+
+    def _has_input(self) -> bool:
+        return bool(self._buffer) or not self._stream.idle()
 
     async def _one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
@@ -152,13 +155,15 @@ class Connection:
         if head is None:
             return False
         exchange = _Exchange(self, head)
+        self._reads_left = 0 if head.expects_continue else 1  # a small body has mostly arrived when it is read
         await self._app(exchange)
         if not exchange.ended:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
             return not self.stopping.is_set()
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
-        if self.scheme == "http" or not exchange.body_read:
+        # A client that has asked for the close sends no further request.
+        if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_input())):
             await lingering_close(self._stream)
         return False
 
@@ -169,6 +174,7 @@ class Connection:
         if buffer:
             await trio.lowlevel.checkpoint()
         idle_until = self.now() + self.limits.keep_alive_s
+        at_once = not self._had_request  # the first request has mostly arrived when the connection is accepted
         while True:
             if buffer.startswith(b"\r"):
                 drop_empty_lines(buffer)
@@ -192,8 +198,8 @@ class Connection:
             else:
                 searched, self.overdue_at = 0, idle_until
             self._idle = not buffer
-            data = await self._stream.receive_some(_HEAD_READ_BYTES)
-            self._idle = False
+            data = await self._stream.receive_some(_HEAD_READ_BYTES, at_once=at_once)
+            self._idle = at_once = False
             if not data:
                 return None
             buffer += data
@@ -321,6 +327,9 @@ class _Exchange:
         buffer = self._connection.buffer
         while True:
             data = chunked.take(buffer)
+            # Each further piece would cost a timer, and SDKs send even a small body in several chunks.
+            while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.take(buffer)):
+                data += more
             self.body_read = chunked.done
             if data or chunked.done:
                 return data
