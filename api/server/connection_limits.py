@@ -159,6 +159,7 @@ class Connections:
         self._addresses: Counter[str] = Counter()
         self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # requests, by error code
+        self.last_step = ("", 0), 0.0  # the client and the time of the last start or end of a request
         # The rest is for `api.extras`.
         self.checked = trio.lowlevel.ParkingLot()
         """Wakes its tasks after each check of several connections."""

@@ -20,7 +20,8 @@ class Exchange(Protocol):
     """`path` and `query` are raw, the names of `headers` are in lower case, and `peer` is the address of the socket.
 
     `body_read` says whether all of the request's body was received, and `has_late_headers` whether the server can send
-    a head in pieces. `now` reads trio's clock, and may be faster than `trio.current_time`.
+    a head in pieces. `now` reads trio's clock, and may be faster than `trio.current_time`. If the request
+    `is_batched`, the other requests of its batch should be handled before it gets its response.
     """
 
     method: str
@@ -32,6 +33,7 @@ class Exchange(Protocol):
     tls_version: str
     body_read: bool
     has_late_headers: bool
+    is_batched: bool
     now: Callable[[], float]
 
     @property
@@ -65,7 +67,7 @@ class Exchange(Protocol):
 class AsgiExchange:
     """The exchange of an ASGI server."""
 
-    has_late_headers = False
+    has_late_headers = is_batched = False
 
     def __init__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         self.scope = scope

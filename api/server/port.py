@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 RATE_WINDOW_S = 60.0
 """The window in which the minimum rate of a body is measured."""
 
+_BATCHED_BYTES_MAX = 8 * 1024
+"""A larger response does not wait for its batch, because no budget counts its memory."""
 
 _NO_PROXIES = TrustedProxies(())
 
@@ -253,6 +255,10 @@ class _Reply(msgspec.Struct):
         if response.stream is None or exchange.method == "HEAD":
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":
                 await ticket.pace(len(response.body), 0, may_refuse=is_download)
+            slots = ticket.places.slots
+            # A batch must not make other requests wait for a place.
+            if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
+                await trio.lowlevel.cancel_shielded_checkpoint()
             self._start(response)
             await exchange.send(response.body, more=False)
             self._count(len(response.body))

@@ -11,6 +11,7 @@ import signal
 import ssl
 import time
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 
 import pytest
 
@@ -235,3 +236,21 @@ def test_a_new_cluster_key_waits_for_the_extra_processes(simulated):
     assert "api-1 did not read the new keys" in trilith("cluster-key", "rotate", "--dir", simulated.folder).stdout
     os.kill(pid, signal.SIGCONT)
     assert trilith("cluster-key", "rotate", "--dir", simulated.folder).returncode == 0
+
+
+@pytest.mark.simulated
+def test_a_rate_limit_holds_for_all_processes_together(simulated):
+    with simulated.busy():
+        done = trilith("bucket", "set", "files", "--limit-requests", "100", "--dir", simulated.folder)
+        assert done.returncode == 0, done.stdout
+    served = []
+
+    def step(connection, _number):
+        connection.request("HEAD", "/buckets/files/objects/new", headers=BEARER)
+        with connection.getresponse() as response:
+            served.append(response.status == 200)
+
+    with load_in_threads(*(partial(step, simulated.connect()) for _ in range(4)), pause_s=0.016):
+        time.sleep(4)
+    assert 400 <= sum(served) <= 600 < len(served)
+    assert {"extra" in one for one in simulated.lines("request")[-20:]} == {True, False}

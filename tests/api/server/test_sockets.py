@@ -1,5 +1,6 @@
 """Where the API listens: loopback, or another address by an explicit word; TLS speaks HTTP/1.1 only."""
 
+import math
 import socket
 import ssl
 from contextlib import ExitStack
@@ -11,6 +12,8 @@ import trio
 import trio.testing
 
 from api.access.principal import common_facts
+from api.http.messages import Response
+from api.server import connection
 from api.server.connection_limits import Connections, tls_context
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
@@ -22,6 +25,7 @@ from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
 from cluster.ports import check_exposure, parse_listen
 from tests.api.server.local_server import echo, in_json
+from tests.polling import until
 from tests.steady import skip_idle_time
 
 
@@ -122,3 +126,29 @@ def test_connections_that_wait_are_accepted_in_batches() -> None:
             clients.enter_context(socket.create_connection(bound.getsockname()))
         batches = [[clients.enter_context(one) for one, _ in Listener(bound).arrivals(8)] for _ in range(3)]
     assert [*map(len, batches)] == [8, 2, 0]
+
+
+@pytest.mark.parametrize(("places", "batch"), [(512, 10), (8, 4)])
+async def test_requests_that_arrive_together_are_handled_as_a_batch_within_half_of_the_places(
+    monkeypatch, places, batch
+) -> None:
+    monkeypatch.setattr(connection, "_STEP_S", math.inf)
+    ids, limits, stopping, in_flight = request_ids(), Limits(requests_in_flight_max=places), trio.Event(), []
+
+    async def handle(_request):
+        in_flight.append(app.in_flight)
+        return Response(200, ())
+
+    app, connections = ObjectPort(handle, in_json, limits, ids, deadline_s=5), Connections(limits, in_json)
+    with bind("127.0.0.1:0", shared=False) as bound, ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection(bound.getsockname())) for _ in range(10)]
+        async with trio.open_nursery() as nursery:
+            start = partial(serve, "own", app, [Listener(bound)], connections, ids, stopping=stopping, graceful_s=5)
+            await nursery.start(start)
+            await until(lambda: len(connections.open) == len(clients))
+            for client in clients:
+                client.sendall(b"GET /a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            await until(lambda: not connections.open)
+            stopping.set()
+        assert all(client.recv(1000).startswith(b"HTTP/1.1 200 ") for client in clients)
+    assert 1 < max(in_flight) <= batch + 1
