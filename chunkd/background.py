@@ -107,15 +107,7 @@ class BackgroundTransfers:
         await stream.send_response(b"")
 
     def _write(self, name: Name, data: memoryview, hashes: bytes, seen: int) -> None:
-        if len(data) < PIECE_BYTES:
-            self._store.put(name, data, hashes, seen)
-        elif (writer := self._store.begin(name, len(data), hashes, seen)) is not None:
-            writer.cached = False  # repair must not displace what clients read
-            try:
-                writer.write(data)
-                self._store.finish(writer, seen)
-            finally:
-                self._store.discard(writer)
+        self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)  # repair must not displace what clients read
 
     def _source(self, name: str, where: str) -> ChunkClient:
         """The client for another daemon, at the address `where` or else at the configured address. With TLS the client

@@ -5,9 +5,10 @@ in any case, because puts never end on a frozen file system. A thread hashes and
 buffer or from the client's shared memory. A cancelled request leaves no file behind.
 """
 
+import mmap
 import os
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 
 import msgspec
@@ -34,6 +35,8 @@ from cluster.rpc.shared_memory import map_passed_file
 DRAIN_SHARE = 0.3
 """The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
 kills the process."""
+
+_MADV_HUGEPAGE = 14  # linux/mman.h; a Python that was built for old systems may lack the constant
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -83,7 +86,12 @@ class Transfers:
         name = chunk_name(request, body.chunk_id)
         with self._counted():
             if body.length <= messages.EAGER_BYTES_MAX:
-                await self._put_eager(stream, name, body)
+                await self._put_at_once(stream, name, body)
+                await stream.send_response(b"")
+                return
+            if body.is_sent and self._large_left and body.length <= self._large_bytes:
+                await self._put_at_once(stream, name, body)
+                await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
             if writer is None:
@@ -132,16 +140,17 @@ class Transfers:
         _check_small(len(body.data))
         return chunk_name(request, body.chunk_id), body
 
-    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
-        with self._buffer() as buffer:
+    async def _put_at_once(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
+        """Receive a chunk that fits into one buffer, and store it in one thread call."""
+        cached = body.cached or body.length <= messages.EAGER_BYTES_MAX
+        with self._buffer(is_direct=not cached) as buffer:
             piece = buffer[: body.length]
             await stream.receive_raw_into(piece)
-            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen)
-        await stream.send_response(b"")
+            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen, cached)
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
         """Receive a chunk in turns with a thread that hashes and writes. Meanwhile the kernel goes on receiving."""
-        with self._buffer() as buffer:
+        with self._buffer(is_direct=not writer.cached) as buffer:
             left = writer.length
             while left > len(buffer):
                 await stream.receive_raw_into(buffer)
@@ -275,12 +284,18 @@ class Transfers:
             self._transfer_ended = trio.Event()
 
     @contextmanager
-    def _buffer(self) -> Iterator[memoryview]:
-        """The buffer of a transfer: a large one from a pool, or a small one if the budget allows no more of those."""
+    def _buffer(self, *, is_direct: bool = False) -> Iterator[memoryview]:
+        """The buffer of a transfer: a large one from a pool, or a small one if the budget allows no more of those.
+
+        A write that `is_direct` takes half the time from huge pages, because it has few segments then (measured).
+        """
         if not self._large_left:
             yield piece_buffer(max(messages.EAGER_BYTES_MAX, messages.CALL_BYTES_MAX))
             return
         buffer = self._buffers.pop() if self._buffers else piece_buffer(self._large_bytes)
+        if is_direct and isinstance(buffer.obj, mmap.mmap):
+            with suppress(OSError):  # a kernel without huge pages
+                buffer.obj.madvise(_MADV_HUGEPAGE)
         self._large_left -= 1
         try:
             yield buffer

@@ -178,14 +178,20 @@ class ChunkClient:
                 return
         as_file = file is not None
         file_tail = tail if as_file else b""
+        is_sent = length <= messages.SENT_BYTES_MAX and not (as_file or background)
         body = messages.PutRequest(
-            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background
+            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background, is_sent
         )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
                 if length <= messages.EAGER_BYTES_MAX:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
                     await stream.receive_response(patient=background)
+                elif is_sent:
+                    await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
+                    await stream.send_raw(tail)
+                    if (await self._response(stream, messages.PutResponse, patient=False)).needed:
+                        await stream.receive_response()
                 else:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space)
                     await self._send_if_needed(stream, view, tail, file, patient=background)

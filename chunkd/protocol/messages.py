@@ -32,6 +32,10 @@ from cluster.volumes import Volume
 EAGER_BYTES_MAX = 256 * KIB
 """In a PUT, chunks up to this size are sent with the request. Repair and earlier releases send such PUTs."""
 
+SENT_BYTES_MAX = 3 * MIB
+"""A chunk up to this size is sent before the daemon asks for it. That saves a round trip and a thread call, and sends a
+duplicate in vain (chosen)."""
+
 PUT_PIECE_BYTES = 4 * MIB
 """A daemon receives this much of a put before it writes, and can refuse the rest between two such pieces."""
 
@@ -100,6 +104,9 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
 
     In shared memory the bytes start at `file_offset`. They may end with a `tail`, which follows whole blocks and is not
     in that memory.
+
+    `is_sent`: the bytes follow without a wait for the `PutResponse`. The daemon may then store them first, and respond
+    that they are not needed. A daemon that ignores this field responds as usual, and drops bytes that it does not need.
     """
 
     chunk_id: ChunkId
@@ -112,6 +119,7 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     file_offset: Count = 0
     tail: bytes = b""
     background: bool = False
+    is_sent: bool = False
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):

@@ -249,11 +249,12 @@ class Store:
             self._release(length)
             raise
 
-    def put(self, name: Name, data: memoryview, hashes: bytes, seen: int) -> None:
+    def put(self, name: Name, data: memoryview, hashes: bytes, seen: int, cached: bool = True) -> None:
         """Put a chunk whose bytes are in memory. Raises as `begin`, `FileWriter.write` and `finish`."""
         if self.packs.takes(len(data)):
             self._put_packed([_verified(name, data, hashes)], seen)
         elif (writer := self.begin(name, len(data), hashes, seen)) is not None:
+            writer.cached = cached
             try:
                 writer.write(data)
                 self.finish(writer, seen)

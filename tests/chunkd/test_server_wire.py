@@ -11,12 +11,14 @@ from hypothesis import strategies as st
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import name_chunk
 from chunkd.protocol.messages import Method
+from chunkd.transfers import Transfers
 from cluster.errors import Refused, TrilithError
 from cluster.limits import CHUNK_BYTES
 from tests.chunkd.daemon import daemon, make_config, soon
-from tests.chunkd.transfers import put
+from tests.chunkd.transfers import get, put
 from tests.disk import FaultyDisk
 from tests.examples import examples
+from tests.seeded import random_bytes
 
 BAD_BODIES: list[tuple[Method, object]] = [
     (Method.HAVE, [[bytes(32)] * (messages.IDS_MAX + 1)]),
@@ -79,6 +81,20 @@ async def test_a_length_out_of_range_is_refused_before_space_is_reserved(tmp_pat
                 await stream.receive_response()
         assert raised.value.code == "ChunkMismatch"
         assert store._reserved_bytes == 0
+
+
+@pytest.mark.parametrize("responds_first", [False, True])
+async def test_bytes_that_are_sent_unasked_leave_the_connection_usable(tmp_path, monkeypatch, responds_first):
+    if responds_first:  # as an earlier release does, or a daemon without a large buffer
+        monkeypatch.setattr(Transfers, "_large_left", property(lambda _: 0, lambda *_: None), raising=False)
+    data = random_bytes(600_000)
+    async with daemon(make_config(tmp_path)) as (client, store):
+        with pytest.raises(Refused, match="block 9 does not match"):
+            await client.put(*name_chunk(data), data[:-9] + bytes(9), seen=1, deadline=soon())
+        for seen in (2, 3):  # a new chunk, and a duplicate
+            chunk_id = await put(client, data, seen=seen)
+            assert store.count == 1
+            assert await get(client, chunk_id, 0, len(data)) == data
 
 
 @given(st.lists(st.tuples(st.sampled_from(list(Method)), st.binary(max_size=200)), max_size=30))
