@@ -10,7 +10,6 @@ CRC of all its bytes made of its parts' CRCs without reading them, or COMPOSITE,
 """
 
 import hashlib
-import zlib
 from collections.abc import Buffer, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,6 +21,7 @@ from xxhash import xxh3_64, xxh3_128, xxh64
 
 from api.http.records import record
 from cluster.errors import Refused
+from cluster.isal import crc32
 from cluster.limits import KIB
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
 
@@ -76,8 +76,7 @@ class Algorithm:
 
 DIGESTS: dict[ChecksumAlgorithm, Algorithm] = {
     "BLAKE3": Algorithm(32, blake3, ()),
-    # zlib releases the interpreter's lock, and is no slower than awscrt (3.7 GB/s)
-    "CRC32": Algorithm(4, partial(_Crc, zlib.crc32, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32),
+    "CRC32": Algorithm(4, partial(_Crc, crc32, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32),
     "CRC32C": Algorithm(4, partial(_Crc, crc32c, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32c),
     "CRC64NVME": Algorithm(8, partial(_Crc, crc64nvme, 8), ("FULL_OBJECT",), combine_crc64nvme),
     "MD5": Algorithm(16, partial(hashlib.md5, usedforsecurity=False)),

@@ -11,12 +11,11 @@ Source: Blömer et al., "An XOR-based erasure-resilient coding scheme" (1995), s
 import ctypes
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache, reduce
-from importlib.util import find_spec
 from itertools import pairwise
 from operator import xor
-from pathlib import Path
 
 from cluster.errors import Unavailable
+from cluster.isal import address_of, load_isal
 
 VECTORS = {
     (2, 1): (b"Trilith!", "0d156929"),
@@ -61,7 +60,7 @@ def _multiply(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[me
 
 
 def _pointers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
-    return (ctypes.c_void_p * len(views))(*[ctypes.addressof(ctypes.c_char.from_buffer(one)) for one in views])
+    return (ctypes.c_void_p * len(views))(*map(address_of, views))
 
 
 @lru_cache(maxsize=1024)
@@ -77,16 +76,9 @@ def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
     return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
 
 
-@cache
 def _library() -> ctypes.CDLL:
-    """A pyeclib that was built from source has no ISA-L of its own, and uses the system's library."""
-    spec = find_spec("pyeclib")
-    bundled = sorted(Path(spec.origin).parents[1].glob("pyeclib.libs/libisal*")) if spec and spec.origin else []
-    try:
-        library = ctypes.CDLL(bundled[0] if bundled else "libisal.so.2")
-    except OSError as error:
-        raise Unavailable("CoderBroken", f"neither pyeclib nor the system has ISA-L: {error}") from error
-    library.gf_mul.restype = ctypes.c_ubyte
+    if (library := load_isal()) is None:
+        raise Unavailable("CoderBroken", "neither pyeclib nor the system has the library ISA-L")
     return library
 
 

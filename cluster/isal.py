@@ -1,0 +1,37 @@
+"""Loads ISA-L, the library that computes parity and large CRC32s. It comes with the wheel of pyeclib."""
+
+import ctypes
+import zlib
+from collections.abc import Buffer
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+
+from cluster.limits import BLOCK_BYTES
+
+
+@cache
+def load_isal() -> ctypes.CDLL | None:
+    """The library, if it is installed. A pyeclib that was built from source uses the system's library."""
+    spec = find_spec("pyeclib")
+    bundled = sorted(Path(spec.origin).parents[1].glob("pyeclib.libs/libisal*")) if spec and spec.origin else []
+    try:
+        library = ctypes.CDLL(bundled[0] if bundled else "libisal.so.2")
+    except OSError:
+        return None
+    library.gf_mul.restype = ctypes.c_ubyte
+    library.crc32_gzip_refl.restype = ctypes.c_uint32
+    library.crc32_gzip_refl.argtypes = ctypes.c_uint32, ctypes.c_void_p, ctypes.c_uint64
+    return library
+
+
+def address_of(view: memoryview) -> int:
+    """The address of writable bytes, valid as long as the view."""
+    return ctypes.addressof(ctypes.c_char.from_buffer(view))
+
+
+def crc32(data: Buffer, value: int) -> int:
+    """As `zlib.crc32`, but several times as fast for the buffers of uploads (measured). Both release the GIL."""
+    if isinstance(data, memoryview) and len(data) > BLOCK_BYTES and not data.readonly and (library := load_isal()):
+        return int(library.crc32_gzip_refl(value, address_of(data), data.nbytes))
+    return zlib.crc32(data, value)
