@@ -397,6 +397,7 @@ class Store:
         with errors(self._directory):
             self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
         self.pages.is_large = self.tree_bytes > self._cached_bytes_max
+        self.scrub.reads_ahead = not self.pages.is_large
         if self._has_new_members:
             with self.reader() as rows:
                 self.membership = machine.membership(rows) or self._first_seats

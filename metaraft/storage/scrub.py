@@ -12,6 +12,7 @@
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 
 import lmdb
 import trio
@@ -84,6 +85,8 @@ class Scrub:
         self._set_hash = set_hash
         self._tally = Tally()
         self.rounds = 0
+        self.reads_ahead = True
+        """In a large database, read-ahead takes the drive and the page cache from requests (measured)."""
 
     @property
     def rows(self) -> int:
@@ -108,7 +111,7 @@ class Scrub:
             with self._lock:
                 txn = self._env.begin(buffers=True)
                 self._tally.begin_piece()
-            with txn, self._read_ahead:
+            with txn, self._read_ahead if self.reads_ahead else nullcontext():
                 place, rows, total = _read(copying(txn), self._tally.place, until)
         with self._lock:
             self._tally.end_piece(place or b"\xff", rows, total)
