@@ -17,6 +17,7 @@ from chaos.bench.large_database import write_members
 from chaos.bench.throughput import connected_to_members
 from chaos.harness.http_client import Connection
 from chaos.harness.processes import Roles
+from cluster.config import MirrorConfig
 from cluster.limits import GIB, MIB, Timings
 from cluster.local.create import Shape
 from metaraft.protocol.model import Inline, Parts, Version
@@ -30,6 +31,7 @@ from tests.polling import PATIENCE_S
 
 CGROUPS = Path("/sys/fs/cgroup")
 CONTENT = bytes(500)
+NO_MIRROR = MirrorConfig(enabled=False)  # its first copy would read the whole database
 
 pytestmark = [
     pytest.mark.probe,
@@ -134,7 +136,8 @@ async def measure(roles, kind, count, clients, seconds):
 
 
 async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_small_objects(tmp_path):
-    config = Roles(tmp_path, Shape(members=1)).config
+    roles = Roles(tmp_path, Shape(members=1))
+    roles.configure(config := msgspec.structs.replace(roles.config, mirror=NO_MIRROR))
     count = fill(config, GIB + MIB)
     with confined(tmp_path, config, GIB // 4) as (roles, _):
         async with roles.running(), connected_to_members(config) as client:
@@ -151,7 +154,7 @@ async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_smal
 async def test_pages_that_do_not_arrive_stall_no_other_request_and_cause_no_election(tmp_path):
     roles = Roles(tmp_path, Shape(members=3))
     timings = Timings(election_timeout_min_s=1.5, election_timeout_max_s=2, leader_fallback_s=2)
-    roles.configure(config := msgspec.structs.replace(roles.config, timings=timings))
+    roles.configure(config := msgspec.structs.replace(roles.config, timings=timings, mirror=NO_MIRROR))
     count, ended = fill(config, 150 * MIB), []
 
     async def cold(kind, number):
