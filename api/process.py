@@ -144,9 +144,7 @@ async def run_api(
 
     async def restart() -> None:
         nonlocal code
-        await wait_until_outdated(config, workers)
-        await wait_for_turn(config, apps.nodes)
-        _log.info("stopping", reason="the settings have changed")
+        await _prepare_restart(config, apps)
         code = RoleExit.AGAIN
         begin_shutdown(stopping, config.timings.shutdown_s)
 
@@ -186,6 +184,16 @@ async def run_api(
                 await publish_workers(apps.nodes, is_last=True)
         services.cancel_scope.cancel()
     return code
+
+
+async def _prepare_restart(config: Config, apps: Apps) -> None:
+    """Return when this process is to restart with changed settings."""
+    await wait_until_outdated(config, apps.nodes.workers)
+    await wait_for_turn(config, apps.nodes)
+    _log.info("stopping", reason="the settings have changed")
+    # No other process could take the new connections of a single server. The change may close a public port, though.
+    if os.environ.get(EXTRAS_VARIABLE) and not config.s3.public_listen:
+        keep_ports()
 
 
 def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:

@@ -1,7 +1,6 @@
 """Decides how many processes serve, and how many connections each of them sheds."""
 
 import math
-from collections import deque
 from collections.abc import Sequence
 
 from api.extras.load import BUSY_SHARE
@@ -17,7 +16,7 @@ CALM_ROUNDS = 30
 """A process retires after so many rounds in which it was not needed (chosen: a start costs a second of CPU time)."""
 
 PROCESS_BYTES = 96 * MIB
-"""An extra process without its buffers and caches (measured: 70 MiB)."""
+"""An extra process without its buffers and caches (measured: 55 MiB)."""
 
 _BUDGET_BYTES_MIN = 512 * MIB
 """With this budget the buffers of a process have their full size, so the first process need not shrink its buffers."""
@@ -40,12 +39,12 @@ class Demand:
     """The number of processes that the recent rounds have needed. Pure."""
 
     def __init__(self) -> None:
-        self._needed = deque[int](maxlen=CALM_ROUNDS)
+        self._needed: list[int] = []
 
     def wanted(self, serving: int, cores: float, active: int) -> int:
         """End a round in which `serving` processes have used `cores` for `active` connections."""
         needed = max(1, min(active, math.ceil(cores / CALM_SHARE), 2 * serving))
-        self._needed.append(needed)
+        self._needed = [*self._needed, needed][-CALM_ROUNDS:]
         if needed > serving and cores >= BUSY_SHARE * serving:
             return needed
         return min(serving, max(self._needed))

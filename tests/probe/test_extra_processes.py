@@ -32,11 +32,12 @@ import os, sys, time
 def thread_time(state=[0, 0]):
     if sizing := sys.modules.get("api.extras.sizing"):
         sizing.CALM_ROUNDS = 1
+    sys.modules["cluster.machine"].cores = lambda: 2
     now = time.monotonic()
     state[:] = now, state[1] + (now - state[0]) * os.path.exists({flag!r})
     return state[1]
 
-time.thread_time, os.process_cpu_count = thread_time, lambda: 2
+time.thread_time = thread_time
 """
 
 BEARER = {"authorization": f"Bearer {':'.join(ROOT)}"}
@@ -166,6 +167,19 @@ def test_a_requested_restart_completes_the_requests_of_extra_processes(real):
     assert start_time(real.extra_pid()) is None
     with real.busy():
         assert not real.lines("extra_process_failed")
+
+
+def test_new_connections_wait_while_all_processes_restart_with_new_settings(real):
+    def step(_number):
+        assert real.server.http.s3("HEAD", "/files").status == 200
+
+    real.start()
+    with real.busy():
+        pid = real.extra_pid()
+    with load_in_threads(step, pause_s=0.05):
+        assert trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder).returncode == 0
+    assert start_time(pid) is None
+    assert real.server.http.s3("HEAD", "/files").headers["x-amz-bucket-region"] == "eu-north-1"
 
 
 @pytest.mark.simulated

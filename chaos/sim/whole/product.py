@@ -91,6 +91,7 @@ def _replace_system_calls() -> None:
 
 def _replace_forks() -> None:
 
+    from api.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks
     from metaraft.mending import isolation
@@ -103,6 +104,7 @@ def _replace_forks() -> None:
             raise Unavailable("NotChecked", str(error)) from error
 
     replace_everywhere(forks.prepare_forks, lambda: False)
+    replace_everywhere(kept_ports.keep_ports, ignore)  # without an exec, the supervisor restarts the process
     replace(isolation, _in_fork=in_fork)
     replace(sources, ProcessPoolExecutor=lambda *_: ThreadPoolExecutor(1))
 
