@@ -4,6 +4,7 @@ Other chunk daemons may only read chunks from this daemon, in order to copy them
 not suffice to delete the data of all daemons.
 """
 
+import time
 from collections.abc import Callable
 
 import msgspec
@@ -25,19 +26,22 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import tick
+from cluster.idle import TICK_S, is_idle, tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import send_logs
 from cluster.rpc.roles import ChunkDaemons
-from cluster.rpc.server import Request, Service
+from cluster.rpc.server import Reply, Request, Service
 from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted, and takes writes."""
 
 QUARANTINED_SHOWN_MAX = 1000
+
+type _Space = tuple[messages.DiskState, str, int, int, bool]
+"""The result of `Store.state`, and whether the disk is nearly full."""
 
 _log = get_logger("chunkd")
 _encode = msgspec.msgpack.Encoder().encode
@@ -65,6 +69,7 @@ class ChunkServer:
         self._short = ShortChunks()
         self._pollers = Pollers(config, node)
         self._relay = Relay(self._store.seen.boot)
+        self._space: tuple[float, _Space] | None = None  # and when `_watch_disk` began to read it
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; reports its address when ready. Raises DiskGone."""
@@ -101,6 +106,7 @@ class ChunkServer:
                     Method.GET_SMALL: self._transfers.get_small,
                 },
                 inline={
+                    Method.STATUS: self._not_for_daemons(self._status_nowait),
                     Method.PUT_SMALL: self._not_for_daemons(self._transfers.put_small_nowait),
                     Method.GET_SMALL: self._transfers.get_small_nowait,
                 },
@@ -239,10 +245,27 @@ class ChunkServer:
         return b""
 
     async def _status(self, request: Request) -> bytes:
+        return self._encode_status(self._note_poll(request), await self._threads.read(self._read_space))
+
+    def _status_nowait(self, request: Request, reply: Reply) -> None:
+        """Respond without a thread if the disk was in order at the last tick, and no write has begun since."""
+        if self._space is None or not is_idle() or self._store.health.state != "ok":
+            raise trio.WouldBlock
+        read_at, space = self._space
+        if read_at <= max(self._threads.write_began_at + WATCH_S, time.monotonic() - 1.25 * TICK_S):
+            raise trio.WouldBlock
+        reply.ok(self._encode_status(self._note_poll(request), space))
+
+    def _note_poll(self, request: Request) -> messages.PollerReport:
         body = decode(request, messages.StatusRequest)
-        pollers = self._pollers.note_poll(request.peer, trio.current_time(), body.workers, is_last=body.is_last)
-        store = self._store
-        (state, reason, total, free), is_low = await self._threads.read(lambda: (store.state(), store.is_nearly_full()))
+        return self._pollers.note_poll(request.peer, trio.current_time(), body.workers, is_last=body.is_last)
+
+    def _read_space(self) -> _Space:
+        """Blocking."""
+        return *self._store.state(), self._store.is_nearly_full()
+
+    def _encode_status(self, pollers: messages.PollerReport, space: _Space) -> bytes:
+        store, (state, reason, total, free, is_low) = self._store, space
         if state == "ok" and (waited_s := self._threads.client_wait_s) > self._config.timings.transfer_idle_s:
             state, reason = "read_only", f"its drive is frozen or hangs: a write has waited for {waited_s:.0f} s"
         loading = self._store.is_loading  # read before the figures, which are complete only afterwards
@@ -299,6 +322,8 @@ class ChunkServer:
             if self._store.is_gone():
                 return False
             self._store.check_mount()
+            began, space = time.monotonic(), self._read_space()
+            self._space = (began, space) if space[0] == "ok" else None
             return True
 
         while await self._threads.read(is_present):

@@ -29,7 +29,7 @@ class Threads:
         self._reads = trio.Semaphore(READ_THREADS)
         self._listings = trio.Semaphore(READ_THREADS)
         self._writes = trio.Semaphore(WRITE_THREADS)
-        self._write_began_at = 0.0
+        self.write_began_at = 0.0
         self.client_writes: list[float] = []
         """When each running write for a client has begun, the oldest first."""
 
@@ -46,7 +46,7 @@ class Threads:
     @property
     def stalled_s(self) -> float:
         """For how long the same writes have occupied all their threads, as on a frozen file system."""
-        return 0.0 if self.can_write else time.monotonic() - self._write_began_at
+        return 0.0 if self.can_write else time.monotonic() - self.write_began_at
 
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._reads, call, *arguments)
@@ -56,11 +56,11 @@ class Threads:
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         def begin() -> T:
-            self._write_began_at = time.monotonic()
+            self.write_began_at = time.monotonic()
             return call(*arguments)
 
         if self.can_write:
-            self._write_began_at = time.monotonic()
+            self.write_began_at = time.monotonic()
         return _in_thread(self._writes, begin)
 
     def start_write[T](self, call: Callable[[], T], take: Callable[[Outcome[T]], None]) -> None:
@@ -78,7 +78,7 @@ class Threads:
         token = trio.lowlevel.current_trio_token()
         trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(end, result))
         self._writes.acquire_nowait()
-        self._write_began_at = began = time.monotonic()
+        self.write_began_at = began = time.monotonic()
         self.client_writes.append(began)
         self.budget.add_client()
 

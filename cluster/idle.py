@@ -84,7 +84,7 @@ def _aligned(seconds: float) -> float:
     """The length of a pause, moved towards the time at which other pauses of that length end."""
     if not (_process.may_idle and 0.25 < seconds < DOZE_S):
         return seconds
-    grid_s = 0.5 if round(2 * seconds) % 2 else 1.0
+    grid_s = 0.5 if round(2 * seconds) % 2 else 1.0 if seconds % TICK_S else TICK_S
     late_s, drift_s_max = math.remainder(time.time() + seconds, grid_s), DRIFT_SHARE_MAX * seconds
     return seconds - max(-drift_s_max, min(late_s, drift_s_max))
 
@@ -98,12 +98,13 @@ async def allow_idling(config: Config) -> None:
     _process.may_idle = True
     try:
         while True:
-            await trio.sleep(TICK_S - time.time() % TICK_S)
+            await trio.sleep_until(due := trio.current_time() + TICK_S - time.time() % TICK_S)
             boot_minute = (time.time() - time.monotonic()) // 60  # changes with the wall clock, and after a suspend
             if (stamps := [boot_minute, *map(_modified_ns, paths)]) != seen:
                 seen = stamps
                 note_activity()
-            now = trio.current_time()
+            if (now := trio.current_time()) > due + QUIET_S - TICK_S:  # a paused process may have missed activity
+                note_activity()
             _process.active_at = min(_process.active_at, now)
             was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + QUIET_S
             if _process.is_idle and not was_idle:

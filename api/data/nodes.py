@@ -50,7 +50,7 @@ from chunkd.protocol.slow_detector import SlowDetector
 from cluster.config import ChunkdConfig, Config, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import doze, note_activity
+from cluster.idle import TICK_S, doze, is_idle, note_activity
 from cluster.log import get_logger
 from cluster.placement import cached_at
 from cluster.ports import host_of
@@ -146,6 +146,7 @@ class Nodes:
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
+        self._skipped_since: dict[str, float] = {}  # the last real response, if polls were skipped after it
         self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLLS_TIMED))
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
@@ -408,6 +409,7 @@ class Nodes:
         self._slow.pop(node.disk_id, None)
         self._answered.pop(node.name, None)
         self._answered_at.pop(node.name, None)
+        self._skipped_since.pop(node.name, None)
         self._polls_s.pop(node.name, None)
         self._unused.discard(node.name)
         self._check_registered()
@@ -457,13 +459,17 @@ class Nodes:
             await self.polls.wait_turn(node, began)
 
     def _skip_poll(self, node: ChunkClient) -> bool:
-        """Whether the daemon is one of many, and nothing hints at a change. The poll then counts as answered."""
+        """Whether this process is idle or has many daemons, and nothing hints at a change. The poll then counts as
+        answered."""
+        if len(self._nodes) <= (1 if is_idle() else POLLS_MAX):
+            return False
         disk, status = self._disks.get(node.disk_id), self.last_status(node)
-        if len(self._nodes) <= POLLS_MAX or disk is None or status is None or disk.down_since_ms is not None:
+        if disk is None or status is None or disk.down_since_ms is not None:
             return False
         is_introduced = self._introduced.get(node.disk_id) == (status.boot, self.space.level)
         if status.disk_id != node.disk_id or not is_introduced or not self._is_up(node) or self.is_failing(node):
             return False
+        self._skipped_since.setdefault(node.name, self._answered_at[node.name])
         self._answered_at[node.name] = now = trio.current_time()
         self._detectors[node.disk_id].note_response(now)
         return True
@@ -530,18 +536,23 @@ class Nodes:
         The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
         """
         connection, began = node.connections, trio.current_time()
-        deadline = began + self._timings.connect_s
+        deadline, skipped_since = began + self._timings.connect_s, self._skipped_since.pop(node.name, None)
         try:
             workers = self.workers.encode() if self.workers.states and not self.is_extra else b""
             status = await node.status(deadline=deadline, workers=workers)
         except TrilithError as error:
             self.back_off(node)
+            if skipped_since is not None:  # it would probably have missed the last skipped polls too
+                answered_at = max(skipped_since, self._answered_at[node.name] - 2 * TICK_S)
+                self._answered_at[node.name] = self._detectors[node.disk_id].responded_at = answered_at
             return error
         self._answered_at[node.name] = trio.current_time()
         self._polls_s[node.name].append(trio.current_time() - began)
         before = self._status.get(node.disk_id)
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
+        if before is not None and not set(status.pollers.heard).issuperset(before.pollers.heard):
+            note_activity()  # a steward may have ended while it rested
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
         if status.is_traced:

@@ -245,7 +245,7 @@ class Writer:
 
     async def _trim_buffers(self) -> None:
         while True:
-            await trio.sleep(TRIM_S)
+            await tick(TRIM_S)
             await self._buffers.trim()
 
     def _free_memory(self, waiting: int = 1) -> None:

@@ -12,7 +12,7 @@ import trio
 from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.idle import doze, is_idle, note_activity
+from cluster.idle import doze, idle_since, is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -20,14 +20,18 @@ from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
-from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, Share
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, REST_LEVEL, REST_MS_MAX, Share
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 """Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
 
 IDLE_RENEW_S = 300.0
-"""The interval of an idle steward that is alone. Its renewals only store the counted time, so a power failure loses up
-to this much of it (chosen: a third of the clock's tolerance)."""
+"""The interval of an idle steward that rests or is alone. Its renewals only store the counted time, so a power failure
+loses up to this much of it (chosen: a third of the clock's tolerance)."""
+
+REST_AFTER_S = 12.0
+"""A steward rests this long after its last activity (chosen: the other stewards are idle by then, and the share of a
+steward that has failed has expired)."""
 
 MIDNIGHT_MARGIN_S = 1.0
 """An idle steward also renews this long after each midnight (chosen: it only estimates the leader's time)."""
@@ -48,10 +52,19 @@ class _Run:
 
 
 class StewardLease:
-    """One process's claim to the lease and to a share, under its node's name. `states` lists the share's workers."""
+    """One process's claim to the lease and to a share, under its node's name. `states` lists the share's workers.
+    `level` returns the feature level as far as it is known."""
 
-    def __init__(self, holder: str, meta: TimedMetadata, timings: Timings, states: WorkerStates | None = None) -> None:
+    def __init__(
+        self,
+        holder: str,
+        meta: TimedMetadata,
+        timings: Timings,
+        states: WorkerStates | None = None,
+        level: Callable[[], int] = int,
+    ) -> None:
         self._holder = holder
+        self._level = level
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
         self._states = states
@@ -70,8 +83,9 @@ class StewardLease:
         async with trio.open_nursery() as nursery:
             while True:
                 self._has_stopped, leading, sharing = trio.Event(), self._leading, self._sharing
+                share, rest_ms, quiet_since = self._share, self._rest_ms(), idle_since()
                 try:
-                    granted = await self._renew(takes_share=share_workers is not None)
+                    granted = await self._renew(rest_ms, takes_share=share_workers is not None)
                 except TrilithError as error:
                     self._log_failure(error.code, error.message)
                     if not isinstance(error, Refused):
@@ -81,26 +95,31 @@ class StewardLease:
                 self._follow_lease(nursery, leading, granted.lease_epoch, work)
                 if share_workers is not None:
                     self._follow_share(nursery, sharing, granted, share_workers)
-                await self._wait_for_renewal(is_alone=granted.share.slices == ALL_SLICES and not granted.must_stop)
+                rests = bool(rest_ms) and granted.share == share and idle_since() == quiet_since
+                is_kept = rests or granted.share.slices == ALL_SLICES
+                await self._wait_for_renewal(may_doze=is_kept and not granted.must_stop)
 
-    async def _wait_for_renewal(self, *, is_alone: bool) -> None:
-        """Several stewards must notice each other's end. Nobody waits for the lease of the only steward."""
-        if not is_alone:
-            note_activity()
+    def _rest_ms(self) -> int | None:
+        """Nobody waits for the lease of the only steward, and a rest would delay its restart."""
+        if not is_idle() or self._level() < REST_LEVEL or self._sharing is None or self._share.slices == ALL_SLICES:
+            return None
+        return REST_MS_MAX if trio.current_time() >= idle_since() + REST_AFTER_S else 0
+
+    async def _wait_for_renewal(self, *, may_doze: bool) -> None:
         # Restores from an archive end at midnight, and readers see only the time of the last command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_S):
             await self._has_stopped.wait()
         with trio.move_on_after(IDLE_RENEW_S), trio.move_on_at(after_midnight):
-            while is_alone and is_idle() and not self._has_stopped.is_set():
+            while may_doze and is_idle() and not self._has_stopped.is_set():
                 await doze(0)
 
-    async def _renew(self, *, takes_share: bool) -> ShareGranted:
+    async def _renew(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch
         if takes_share:
             with suppress_refused("LevelTooLow"):
-                command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None)
+                command = RenewShare(self._holder, epoch, self._share.epoch, self._sharing is not None, rest_ms)
                 granted = await self._meta.commit(command)
                 if not granted.lease_epoch:
                     self._log_failure("StewardshipHeld", "another process holds the lease")

@@ -198,7 +198,7 @@ async def maintain(
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
         nursery.start_soon(run_workers, [sampling, _pausable(orphans.dropped_worker(), nodes)], timings, nodes.workers)
-        await StewardLease(name, meta, timings, nodes.workers).hold(work, share_workers)
+        await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level).hold(work, share_workers)
 
 
 def _pausable(worker: Worker, nodes: Nodes, in_pause: Callable[[], Awaitable[None]] | None = None) -> Worker:

@@ -3,16 +3,21 @@
 If every process polled every daemon in each interval, the polls would grow with processes times disks. So a process
 polls `POLLS_MAX` daemons per interval, in turn, and skips the others. It never skips a daemon that it has a reason to
 doubt. The steward polls all daemons, and records those that are down in the metadata, which is such a reason.
+
+An idle process also gives turns among few daemons: at least one with each tick, and one to each within four ticks.
 """
 
 from collections.abc import Callable
 
 import trio
 
-from cluster.idle import note_activity, tick
+from cluster.idle import TICK_S, is_idle, note_activity, tick
 
 POLLS_MAX = 16
 """Polls per interval of daemons that are in order (chosen: each of 300 disks then has its turn within 20 s)."""
+
+IDLE_TURN_S = 3.25 * TICK_S
+"""An idle process polls a daemon at the first tick after this time, because a daemon forgets a process after 10 s."""
 
 
 class PollSchedule[N]:
@@ -23,15 +28,19 @@ class PollSchedule[N]:
         self.is_sparing = False
         self._interval_s = interval_s
         self._skip = skip
-        self._waiting: dict[N, trio.Event] = {}  # the longest waiting first
+        self._waiting: dict[N, tuple[trio.Event, float]] = {}  # with the time of the last poll, the oldest first
         self._awaited: dict[N, trio.Event] = {}
 
     async def run(self) -> None:
         """Give turns, until cancelled."""
         while True:
             await tick(self._interval_s)
-            for position, (node, turn) in enumerate(self._waiting.items()):
-                if not (self.is_sparing and self._skip(node)) or position < POLLS_MAX:
+            if len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
+                note_activity()  # the usual turns of so many daemons are rarer
+            overdue = trio.current_time() - IDLE_TURN_S
+            for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
+                is_due = (position == 0 or polled_at < overdue) if is_idle() else position < POLLS_MAX
+                if not (self.is_sparing and self._skip(node)) or is_due:
                     turn.set()
 
     def round_s(self, daemons: int) -> float:
@@ -42,10 +51,10 @@ class PollSchedule[N]:
         """Wait until the next poll of a daemon is due. Its last poll has ended, and began at `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
-        await tick(max(0.0, began + self._interval_s - trio.current_time()))
-        if self.is_sparing and self._skip(node):
-            note_activity()  # the turns of many daemons are rare enough already
-            self._waiting[node] = turn = trio.Event()
+        if not (is_skipped := self.is_sparing and is_idle() and self._skip(node)):
+            await tick(max(0.0, began + self._interval_s - trio.current_time()))
+        if is_skipped or (self.is_sparing and self._skip(node)):
+            self._waiting[node] = (turn := trio.Event()), began
             try:
                 await turn.wait()
             finally:
@@ -53,7 +62,7 @@ class PollSchedule[N]:
 
     async def poll_all(self) -> None:
         """Poll the skipped daemons now, and wait for their responses, for one interval at most."""
-        for node, turn in self._waiting.items():
+        for node, (turn, _) in self._waiting.items():
             self._awaited.setdefault(node, trio.Event())
             turn.set()
         with trio.move_on_after(self._interval_s) as waiting:

@@ -39,6 +39,9 @@ from cluster.rpc.trace_context import with_context
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
 
+_RARE_S = 0.05
+"""If calls are further apart, stopping their timer each time costs less than letting it wake the process."""
+
 _log = get_logger("rpc")
 
 type Take = Callable[[Outcome[bytes]], None]
@@ -286,9 +289,11 @@ class _Session:
         parser = FrameParser(self.limits.frame_bytes_max)
         try:
             while data := memoryview(await self._connection.receive()):
-                self.heard_at = trio.current_time()
+                before, self.heard_at = self.heard_at, trio.current_time()
                 for frame in parser.feed(data):
                     self._receive(frame)
+                if not self.calls and self.heard_at > before + _RARE_S:
+                    self._next_deadline = self._alarm.deadline = inf
         except (trio.BrokenResourceError, FrameError) as error:
             return str(self.queue.broken or error)
         return f"{self.peer} closed the connection"

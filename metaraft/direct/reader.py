@@ -29,6 +29,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
+from cluster.idle import doze
 from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
@@ -251,7 +252,7 @@ class DirectReader:
                         pause_s = self._config.timings.heartbeat_s
                     except (TrilithError, OSError, lmdb.Error, *UNDECODABLE) as error:
                         _log.debug("no_direct_reads", member=channel.peer, reason=str(error))
-                await trio.sleep(pause_s)
+                await (trio.sleep if channel.is_local else doze)(pause_s)
         finally:
             self._confirmation.channels.remove(channel)
 

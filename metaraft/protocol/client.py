@@ -269,7 +269,7 @@ class MetaClient:
                 (channel := self._channels.get(slot := self._known.leader or 0)) and self._urgent and channel.has_calls
             ):
                 await trio.sleep(LEADER_CHECK_S)
-                if channel.idle_s() < LEADER_SILENT_S:
+                if not self._urgent or channel.idle_s() < LEADER_SILENT_S:
                     continue
                 statuses = await self._statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
                 leader = majority_leader(statuses, 2 * self._majority - 1)

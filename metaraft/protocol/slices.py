@@ -15,6 +15,12 @@ ALL_SLICES = (1 << SLICES) - 1
 SLICES_LEVEL = 4
 """Below this level the holder of the steward's lease has all slices, under the epoch of that lease."""
 
+REST_LEVEL = 5
+"""Below this level several stewards renew their shares every few seconds, also while they are idle."""
+
+REST_MS_MAX = 900_000
+"""The longest rest (chosen: three intervals of an idle steward, because state time may run twice as fast)."""
+
 SKIPPED_MAX = 1000
 """Rows of other slices that one query of a queue skips (chosen: a few milliseconds)."""
 
@@ -55,7 +61,7 @@ NO_SHARE = Share(0, 0)
 
 
 class HeldShare(msgspec.Struct, frozen=True, array_like=True):
-    """A steward, its share, and the state time of its last renewal."""
+    """A steward, its share, and the state time of its last renewal, or of the end of its rest."""
 
     holder: str
     share: Share

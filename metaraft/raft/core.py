@@ -204,7 +204,8 @@ class Core:
             peer.is_paused = slot in slots
 
     def set_idle(self, is_idle: bool) -> None:
-        """An idle leader sends half as many heartbeats. The election timeouts stay, so failover takes no longer."""
+        """An idle leader sends fewer heartbeats, and every second one is a `SlowSync`, which needs no response. The
+        election timeouts stay, so failover takes no longer."""
         self._member.is_idle = is_idle
 
     def note_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:

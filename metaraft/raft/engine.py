@@ -47,6 +47,7 @@ class Member(Elector):
     _transfer_until = 0.0
     _won_term: int | None = None
     _noop_index = 0
+    _heartbeat_commit: int | None = None  # that the last heartbeat has carried, if it was an append
 
     # ---- state
 
@@ -316,11 +317,16 @@ class Member(Elector):
         super()._SyncObj__onBecomeLeader()
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        interval_s = self._timings.heartbeat_s
-        if self.is_idle and 3 * interval_s < self._timings.leader_fallback_s:
-            interval_s *= 2
-        self._SyncObj__newAppendEntriesTime = clock.now + interval_s
-        self.heartbeat_due = True
+        timings, peers = self._timings, self.peers.values()
+        idle_s = min(2.5 * timings.heartbeat_s, timings.election_timeout_min_s / 2, timings.leader_fallback_s / 4)
+        rests = self.is_idle and idle_s > timings.heartbeat_s
+        self._SyncObj__newAppendEntriesTime = clock.now + (idle_s if rests else timings.heartbeat_s)
+        if rests and self._heartbeat_commit == self.log.last_index and all(peer.is_idle for peer in peers):
+            self._heartbeat_commit = None
+            for peer in peers:
+                self.outbox.post(peer.slot, SlowSync(self.term, self.slot, 0))
+        else:
+            self._heartbeat_commit, self.heartbeat_due = self.commit, True
 
     def _append(self, peer: Peer, prev: int, entries: tuple[tuple[int, bytes], ...], size: int) -> None:
         self.sequence += 1

@@ -97,7 +97,8 @@ class EntriesLost(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 class SlowSync(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """To all members, each heartbeat: the sender is alive, and has waited this long for its disk. It promises nothing,
-    so `term` need not be synced. `leader` is the leader that the sender knows in that term."""
+    so `term` need not be synced. `leader` is the leader that the sender knows in that term. An idle leader also
+    sends it, with no wait."""
 
     term: int
     leader: int | None

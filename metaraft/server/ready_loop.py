@@ -37,7 +37,7 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.query.dispatch import Answer
 from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
 from metaraft.raft.membership import Change, Membership
-from metaraft.raft.messages import AppendEntries, Message, SlowSync
+from metaraft.raft.messages import SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.reads import Read
@@ -63,6 +63,7 @@ PREVIEW_AFTER_S = 0.5
 PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
 """Reads wait so long for a commit of the database, and longer only if it lacks more than so many bytes (chosen)."""
 
+_SOON_S = 0.3  # longer than the interval of idle heartbeats
 _OWN_ROUND = -1  # the core counts its rounds upwards
 
 _log = get_logger("driver")
@@ -82,9 +83,13 @@ class WakeEvent:
         return self._timer is not None and not self._event.is_set()
 
     def ring_at(self, when: float) -> None:
-        """End the present wait at this time at the latest."""
-        if self._timer is not None and when < self._timer.deadline:
-            self._timer.deadline = when
+        """End the present wait at this time at the latest. Moving the timer costs less than a needless wake-up, but too
+        much for each step. So only a timer that expires soon is postponed."""
+        if (timer := self._timer) is not None and (
+            when < (deadline := timer.deadline)
+            or (when > deadline + IDLE_S and deadline < trio.current_time() + _SOON_S)
+        ):
+            timer.deadline = when
 
     def ring(self) -> None:
         """Wake the task, now or at its next wait."""
@@ -398,7 +403,7 @@ class ReadyLoop:
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
         """All of a step that comes before its sync."""
         before = self._logic.status
-        self._core.set_idle(is_idle() and not self.commits.pending)
+        self._core.set_idle(is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish()
         self._note(before, ready)

@@ -57,6 +57,9 @@ class Counters:
     envelope: Envelope
     """The command that is being applied."""
 
+    has_ended_rest = False
+    """Whether the last `RenewShare` has ended the rest of a steward. It is not stored."""
+
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}

@@ -49,7 +49,7 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
     return grant_lease(counters, command.holder, command.epoch)
 
 
-def grant_lease(counters: Counters, holder: str, epoch: int) -> LeaseGranted | Failed:
+def grant_lease(counters: Counters, holder: str, epoch: int, rest_ms: int = 0) -> LeaseGranted | Failed:
     """Acquire the lease (epoch 0), or renew it (its epoch)."""
     now_ms = counters.state.state_time_ms
     lease = lease_of(counters)
@@ -59,7 +59,7 @@ def grant_lease(counters: Counters, holder: str, epoch: int) -> LeaseGranted | F
         epoch = lease.epoch + 1
     elif (epoch, holder) != (lease.epoch, lease.holder):
         return _refuse_lease(lease, now_ms)
-    counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, holder, now_ms)))
+    counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, holder, now_ms + rest_ms)))
     return LeaseGranted(epoch)
 
 

@@ -328,14 +328,14 @@ def rehearse(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
 _REPEATED = frozenset({commands.steward.RenewShare, commands.chunks.Dereference, commands.chunks.MarkGarbage})
 
 
-def _has_news(command: object, result: Result) -> bool:
-    """Whether a repeated command has found work, or comes from a new steward."""
+def _has_news(counters: Counters, command: object, result: Result) -> bool:
+    """Whether a repeated command has found work, comes from a new steward, or must wake the other stewards."""
     match result:
         case Dereferenced():
             return result.references > 0
         case GarbageMarked():
             return bool(result.chunks)
-    return not (isinstance(command, commands.steward.RenewShare) and command.is_working)
+    return not (isinstance(command, commands.steward.RenewShare) and command.is_working) or counters.has_ended_rest
 
 
 class Machine:
@@ -451,7 +451,7 @@ class Machine:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
-        self.changes += type(command) not in _REPEATED or _has_news(command, result)
+        self.changes += type(command) not in _REPEATED or _has_news(counters, command, result)
         if counters.state.access_revision != counters.access_changes.revision:
             counters.note_subjects(changed_subjects(command))
         return result, type(result) is not Failed or result.kind != "unavailable"

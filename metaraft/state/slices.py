@@ -11,16 +11,31 @@ Rules:
   interrupts its work only once.
 * A steward that holds the lease without a share may still work on all slices, as it did below level 4. No slice is
   given out until that steward has stopped, or its lease has expired.
+* An idle steward may **rest**: its renewal is dated in the future. The next renewal of an active steward ends each
+  rest, and that wakes all processes. Each steward then has as much time left as when a usual renewal is due.
 """
 
 from collections.abc import Callable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from metaraft.protocol.commands.steward import RenewShare, ReserveTime
+from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import LeaseGranted, Result, ShareGranted, TimeReserved, refused
-from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, SLICES, SLICES_LEVEL, HeldShare, Obstacles, Share
+from metaraft.protocol.slices import (
+    ALL_SLICES,
+    NO_SHARE,
+    REST_LEVEL,
+    REST_MS_MAX,
+    SLICES,
+    SLICES_LEVEL,
+    HeldShare,
+    Obstacles,
+    Share,
+)
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import LEASE_KEY
 from metaraft.rows.slices import LEASE_EPOCH_MAX, RESERVATIONS_KEY, SHARES_KEY, Shares, shares_of, slices_of
 from metaraft.state.counters import Counters
 from metaraft.state.lease import WithEpoch, fenced, grant_lease, invalid_holder, is_current, lease_of
@@ -36,7 +51,10 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     """Acquire or renew the lease and a share."""
     if (failed := invalid_holder(command.holder)) is not None:
         return failed
-    granted = grant_lease(counters, command.holder, command.lease_epoch)
+    if not 0 <= (rest_ms := command.rest_ms or 0) <= REST_MS_MAX:
+        return refused("BadCommand", f"a rest lasts 0 to {REST_MS_MAX} ms, this one {rest_ms}")
+    counters.has_ended_rest = command.rest_ms is None and counters.state.level >= REST_LEVEL and _end_rest(counters)
+    granted = grant_lease(counters, command.holder, command.lease_epoch, rest_ms)
     lease_epoch = granted.epoch if isinstance(granted, LeaseGranted) else 0
     if command.is_working and 0 < command.epoch == lease_epoch:  # the level was raised during its work
         return ShareGranted(lease_epoch, Share(lease_epoch), must_stop=True)
@@ -48,7 +66,7 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     if own is None and not lease_epoch and lease_of(counters).holder == command.holder:
         return ShareGranted(0, NO_SHARE)  # a restart: requests of the former process may still be in flight
     share = Share(epoch + 1, 0) if own is None else own.share
-    held[command.holder] = own = HeldShare(command.holder, share, now_ms)
+    held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
     fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
     if (fair or share.slices) and not command.is_working:
         share = Share(epoch + 1, fair)
@@ -110,6 +128,18 @@ def with_obstacle(counters: Counters, obstacles: Obstacles, epoch: int, text: st
     first = next(iter(slices))
     names = [one.holder for one in shares_of(counters.rows).held if one.share.slices & slices[first]]
     return Obstacles(f"{first} (on {', '.join(names)})" if names else first, slices)
+
+
+def _end_rest(counters: Counters) -> bool:
+    """Returns whether a steward has rested."""
+    lease, shares, now_ms = lease_of(counters), shares_of(counters.rows), counters.state.state_time_ms
+    due_ms = now_ms - STEWARD_LEASE_MS // 3 - 1
+    held = tuple(replace(one, renewed_ms=due_ms) if one.renewed_ms > now_ms else one for one in shares.held)
+    if held != shares.held:
+        counters.rows.put(SHARES_KEY, encode_row(replace(shares, held=held)))
+    if lease.renewed_ms > now_ms:
+        counters.rows.put(LEASE_KEY, encode_row(replace(lease, renewed_ms=due_ms)))
+    return held != shares.held or lease.renewed_ms > now_ms
 
 
 def _is_named(one: HeldShare, command: RenewShare) -> bool:

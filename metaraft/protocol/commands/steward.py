@@ -1,9 +1,12 @@
 """Commands on the state of the whole cluster: the steward's lease and reports, the feature level and the clock."""
 
+from typing import ClassVar
+
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import RepairProgress
 from metaraft.protocol.results import LeaseGranted, ShareGranted, TimeReserved
 from metaraft.protocol.scans import SliceScan
+from metaraft.protocol.slices import REST_LEVEL
 
 
 class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
@@ -22,13 +25,19 @@ class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
 
 class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
     """Do what `AcquireLease` does with `lease_epoch`, and renew the share of `epoch`, or get a first one. The share
-    stays as it is while its steward `is_working`. Refused: BadCommand."""
+    stays as it is while its steward `is_working`. Refused: BadCommand.
+
+    An idle steward sends `rest_ms`, and its lease and share then last that much longer. A renewal without `rest_ms`
+    ends the rest of all stewards.
+    """
 
     holder: str
     lease_epoch: int
     epoch: int
     is_working: bool
+    rest_ms: int | None = None
 
+    added: ClassVar = {"rest_ms": REST_LEVEL}
     level_min, heavy, grows = 4, False, False
     changed_keys = ()
 

@@ -326,6 +326,7 @@ FIELDS_OF_4 = {
 }
 
 FIELDS_OF_5 = {
+    "RenewShare": ["rest_ms"],
     "ChangeAccessKey": ["external"],
     "AccessKey": ["external"],
     "Disk": ["capacity", "drive"],

@@ -16,7 +16,7 @@ from metaraft.protocol.queries.replication import ListBacklog, ListLinks
 from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites
 from metaraft.protocol.queries.slices import ListShares
 from metaraft.protocol.replication import Route, Rules
-from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, HeldShare, Share, slice_of_chunk, slice_of_key
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, REST_MS_MAX, HeldShare, Share, slice_of_chunk, slice_of_key
 from metaraft.protocol.targets import Target
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.slices import SHARES_KEY, Shares
@@ -43,8 +43,8 @@ class Divided(Metadata):
     def link(self):
         return self.ask(ListLinks()).links[0][0]
 
-    def renew(self, name, *, is_working=False):
-        granted = self.do(RenewShare(name, 0, self.shares.get(name, NO_SHARE).epoch, is_working))
+    def renew(self, name, *, is_working=False, rest_ms=None):
+        granted = self.do(RenewShare(name, 0, self.shares.get(name, NO_SHARE).epoch, is_working, rest_ms))
         self.shares[name] = granted.share
         return granted
 
@@ -53,6 +53,19 @@ class Divided(Metadata):
         for name in names * 2:
             self.renew(name)
         return [self.shares[name].epoch for name in names]
+
+
+def test_a_resting_share_expires_only_after_an_active_steward_has_woken_the_cluster():
+    state = Divided(5)
+    state.settle("a", "b")
+    state.renew("a", is_working=True, rest_ms=REST_MS_MAX)
+    state.now_ms += 10 * STEWARD_LEASE_MS
+    changes = state.machine.changes
+    for rest_ms, wakes in ((0, 0), (None, 1), (None, 1)):
+        assert not state.renew("b", is_working=True, rest_ms=rest_ms).must_stop
+        assert state.machine.changes == changes + wakes
+        state.now_ms += STEWARD_LEASE_MS // 3
+    assert state.renew("b", is_working=True).must_stop
 
 
 def test_the_slice_of_a_key_or_chunk_is_the_same_in_every_release():
