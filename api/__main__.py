@@ -12,7 +12,7 @@ import trio
 from cluster import UnusedModule, import_lazily, import_with
 from cluster.memory import memory_budget
 
-# Quart and Hypercorn import 5 MiB for HTTP/2, websockets, templates, test clients and their commands, all unused.
+# Quart and Hypercorn import 7 MiB for HTTP/2, websockets, templates, sessions, files, tests and commands, all unused.
 _LAZY = ("pdb", "priority", "h2", "h2.connection", "h2.events", "h2.exceptions")
 _UNUSED = (
     "jinja2",
@@ -21,6 +21,16 @@ _UNUSED = (
     "importlib.metadata",
     "logging.config",
     "hypercorn.protocol.ws_stream",
+    "hypercorn.asyncio",
+    "multiprocessing.synchronize",
+    "itsdangerous",
+    "aiofiles",
+    "aiofiles.base",
+    "aiofiles.threadpool.binary",
+    "quart.testing",
+    "quart_trio.testing",
+    "werkzeug.serving",
+    "werkzeug.test",
 )
 import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio")
 

@@ -588,6 +588,11 @@ def dump(config: Config) -> str:
     and `timings` omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
+    return dump_values(values)
+
+
+def dump_values(values: dict[str, Any]) -> str:
+    """As `dump`, for the values of a file."""
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():

@@ -21,7 +21,6 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from html import unescape
 from typing import Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -367,6 +366,8 @@ class Client:
         except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
             code = response.headers.get("X-Error-Code")
             found = _XML_MESSAGE.search(raw)
+            from html import unescape  # each process would keep its tables
+
             message = unescape(found[1].decode("utf-8", "replace")) if found else ""
             body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
         status = response.status

@@ -7,7 +7,6 @@ Source: S3, 'Website endpoints'.
 
 from copy import replace
 from functools import lru_cache
-from html import escape
 from http import HTTPStatus
 from urllib.parse import quote, unquote_to_bytes
 
@@ -20,7 +19,10 @@ from api.operations.settings.website import WEBSITE, Redirect, Website
 from api.s3.dialect import S3Dialect
 from api.s3.formats.headers import REDIRECT
 from api.s3.protocol.address import host_name, scheme_of
+from cluster import import_lazily
 from cluster.errors import Refused, TrilithError
+
+html = import_lazily("html")
 
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _VALIDATORS = frozenset({"etag", "last-modified", "accept-ranges", "cache-control", "expires"})
@@ -150,7 +152,7 @@ def _error_page(failed: Response, request_id: str, method: str) -> Response:
     code = dict(failed.headers).get("x-error-code", "")
     body = (
         f'<!doctype html>\n<html lang="en"><title>{title}</title><h1>{title}</h1>\n'
-        f"<ul><li>Code: {escape(code)}</li><li>RequestId: {escape(request_id)}</li></ul></html>\n"
+        f"<ul><li>Code: {html.escape(code)}</li><li>RequestId: {html.escape(request_id)}</li></ul></html>\n"
     ).encode()
     kept: Headers = tuple(header for header in failed.headers if header[0] != "content-type")
     headers = (("content-type", "text/html; charset=utf-8"), *kept)

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, checked, load, parse_toml
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, checked, dump_values, load, parse_toml
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
@@ -39,9 +39,11 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
         change(wanted)
         config = checked(deepcopy(wanted) | base, source or file)
         if wanted != present:
-            from cluster.local.toml_text import with_values  # tomlkit is slow to import
+            after = dump_values(wanted).encode()
+            if before != dump_values(present).encode() or parse_toml(after, file) != wanted:  # edited by a person
+                from cluster.local.toml_text import with_values  # all forks of a supervisor would keep tomlkit
 
-            after = encode_like(before, with_values(decode_text(before), wanted))
+                after = encode_like(before, with_values(decode_text(before), wanted))
             if checked(parse_toml(after, file) | base, file) != config:
                 raise Refused("BadConfig", f"{file} is written in a way that cannot be changed automatically")
             mode = file.stat().st_mode & (0o700 if "@" in config.audit.webhook or config.has_secrets else 0o777)

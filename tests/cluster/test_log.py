@@ -123,7 +123,10 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     [
         ("api.process", {"rich", "pysyncobj"}),
         ("api.steward.process", {"rich", "asyncio", "cryptography.x509", "pysyncobj", "api.client"}),
-        ("api.__main__", {"rich", "h2", "jinja2", "http.cookiejar", "cryptography.exceptions"}),
+        (
+            "api.__main__",
+            {"rich", "h2", "jinja2", "http.cookiejar", "werkzeug.test", "html", "zipfile", "cryptography.exceptions"},
+        ),
         ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
         ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
         ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),

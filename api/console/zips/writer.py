@@ -7,13 +7,19 @@ beginning can find the end of each entry. `zipfile` uses Zip64 where sizes or co
 import stat
 import struct
 import time
-import zipfile
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from api.http.messages import Buffer
+from cluster import import_lazily
 from cluster.errors import TrilithError
+
+if TYPE_CHECKING:
+    import zipfile
+else:  # many clusters send no archive
+    zipfile = import_lazily("zipfile")
 
 _SEARCHED_BYTES = 2**16 + 22
 """So far from the end of a file, programs search for the record that ends a zip file."""
@@ -71,7 +77,7 @@ async def zipped(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
     yield pending.take()
 
 
-def _info(entry: Entry) -> zipfile.ZipInfo:
+def _info(entry: Entry) -> "zipfile.ZipInfo":
     info = zipfile.ZipInfo(entry.name, time.gmtime(entry.changed_s)[:6])
     info.compress_type, info.compress_level, info.file_size = zipfile.ZIP_DEFLATED, 0, entry.size
     info.external_attr = (stat.S_IFDIR | 0o755 if info.is_dir() else stat.S_IFREG | 0o644) << 16
