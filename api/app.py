@@ -317,7 +317,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status, key_problems = parts.status, parts.key_problems
-    events, traffic = History(status.sample), Traffic(parts.counters, nodes)
+    events, traffic = History(status.sample, is_settled=status.is_settled), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)

@@ -26,7 +26,7 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import TICK_S, is_idle, tick
+from cluster.idle import DOZE_S, TICK_S, is_idle, tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
@@ -248,11 +248,11 @@ class ChunkServer:
         return self._encode_status(self._note_poll(request), await self._threads.read(self._read_space))
 
     def _status_nowait(self, request: Request, reply: Reply) -> None:
-        """Respond without a thread if the disk was in order at the last tick, and no write has begun since."""
+        """Respond without a thread if the disk was in order at the last look, and no write has begun since."""
         if self._space is None or not is_idle() or self._store.health.state != "ok":
             raise trio.WouldBlock
         read_at, space = self._space
-        if read_at <= max(self._threads.write_began_at + WATCH_S, time.monotonic() - 1.25 * TICK_S):
+        if read_at <= max(self._threads.write_began_at + WATCH_S, time.monotonic() - 2.25 * TICK_S):
             raise trio.WouldBlock
         reply.ok(self._encode_status(self._note_poll(request), space))
 
@@ -327,7 +327,7 @@ class ChunkServer:
             return True
 
         while await self._threads.read(is_present):
-            await tick(WATCH_S)
+            await tick(WATCH_S, ticks=1 if time.monotonic() < self._threads.write_began_at + DOZE_S else 2)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
 
 

@@ -63,10 +63,13 @@ def note_activity() -> None:
         _process.dozing.unpark_all()
 
 
-async def tick(seconds: float) -> None:
-    """The pause of a task that must keep watch. In an idle process a short one ends with the next tick."""
+async def tick(seconds: float, *, ticks: int = 1) -> None:
+    """The pause of a task that must keep watch. In an idle process a short one lasts until the next tick, or until the
+    next whole multiple of `ticks`."""
     if _process.is_idle and seconds <= TICK_S:
-        await _process.ticking.park()
+        for _ in range(ticks - int(time.time() / TICK_S + 0.1) % ticks):
+            if _process.is_idle:
+                await _process.ticking.park()
     else:
         await trio.sleep(_aligned(seconds))
 

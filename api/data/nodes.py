@@ -543,7 +543,7 @@ class Nodes:
         except TrilithError as error:
             self.back_off(node)
             if skipped_since is not None:  # it would probably have missed the last skipped polls too
-                answered_at = max(skipped_since, self._answered_at[node.name] - 2 * TICK_S)
+                answered_at = max(skipped_since, self._answered_at[node.name] - 3 * TICK_S)
                 self._answered_at[node.name] = self._detectors[node.disk_id].responded_at = answered_at
             return error
         self._answered_at[node.name] = trio.current_time()

@@ -54,7 +54,7 @@ async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
     """
     run = Path(config.base, RUN_NAME)
     while True:
-        await tick(_CHECK_S)
+        await tick(_CHECK_S, ticks=2)
         now = trio.current_time()
         if not is_outdated(config):
             report.settings_checked_at = now

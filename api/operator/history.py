@@ -10,14 +10,18 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Literal, get_args
 
 import msgspec
+import trio
 from quart import Blueprint, ResponseReturnValue
 
 from api.openapi.operations import described
 from api.operator.schema import RepairFacts, StatusFacts
-from cluster.idle import doze
+from cluster.idle import doze, idle_since
 
 STEP_S = 5
 """A step costs a call to each member, and one query (chosen, not measured)."""
+
+SETTLED_STEP_S = 300
+"""The step of an idle process while the status is settled (chosen). A node that fails ends the idle time."""
 
 EVENTS_MAX = 100
 """Older events are only counted (chosen: a rolling restart of ten hosts)."""
@@ -58,7 +62,13 @@ class Event(msgspec.Struct, frozen=True):
 class History:
     """Records the events. `now` is the wall clock; `counts` has the number of all events by kind."""
 
-    def __init__(self, read: Callable[[], Awaitable[StatusFacts]], now: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        read: Callable[[], Awaitable[StatusFacts]],
+        now: Callable[[], float] = time.time,
+        is_settled: Callable[[], bool] = bool,
+    ) -> None:
+        self._is_settled = is_settled
         self._read = read
         self._now = now
         self._recent: deque[Event] = deque(maxlen=EVENTS_MAX)
@@ -76,8 +86,15 @@ class History:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
+            polled_at = trio.current_time()
             await doze(STEP_S)
+            while self._may_skip(polled_at):
+                await doze(0)
             await self.poll()
+
+    def _may_skip(self, polled_at: float) -> bool:
+        is_current = max(idle_since(), trio.current_time() - SETTLED_STEP_S) < polled_at
+        return is_current and self._health == "ok" and self._is_settled()
 
     async def poll(self) -> None:
         """Read the state, and record how it differs from the previous one.

@@ -4,7 +4,7 @@ If every process polled every daemon in each interval, the polls would grow with
 polls `POLLS_MAX` daemons per interval, in turn, and skips the others. It never skips a daemon that it has a reason to
 doubt. The steward polls all daemons, and records those that are down in the metadata, which is such a reason.
 
-An idle process also gives turns among few daemons: at least one with each tick, and one to each within four ticks.
+Each idle process gives turns, also among few daemons: at least one with each tick, and one to each within four ticks.
 """
 
 from collections.abc import Callable
@@ -22,7 +22,7 @@ IDLE_TURN_S = 3.25 * TICK_S
 
 class PollSchedule[N]:
     """The turns of the daemons. `skip` returns whether a daemon's poll may be left out, and then counts that poll as
-    answered. No poll is left out until `is_sparing` is set."""
+    answered. An active process leaves no poll out until `is_sparing` is set."""
 
     def __init__(self, interval_s: float, skip: Callable[[N], bool]) -> None:
         self.is_sparing = False
@@ -35,13 +35,16 @@ class PollSchedule[N]:
         """Give turns, until cancelled."""
         while True:
             await tick(self._interval_s)
-            if len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
+            if self.is_sparing and len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
                 note_activity()  # the usual turns of so many daemons are rarer
             overdue = trio.current_time() - IDLE_TURN_S
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
                 is_due = (position == 0 or polled_at < overdue) if is_idle() else position < POLLS_MAX
-                if not (self.is_sparing and self._skip(node)) or is_due:
+                if not self._may_skip(node) or is_due:
                     turn.set()
+
+    def _may_skip(self, node: N) -> bool:
+        return (self.is_sparing or is_idle()) and self._skip(node)
 
     def round_s(self, daemons: int) -> float:
         """The time in which each of so many daemons has its turn."""
@@ -51,9 +54,9 @@ class PollSchedule[N]:
         """Wait until the next poll of a daemon is due. Its last poll has ended, and began at `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
-        if not (is_skipped := self.is_sparing and is_idle() and self._skip(node)):
+        if not (is_skipped := is_idle() and self._skip(node)):
             await tick(max(0.0, began + self._interval_s - trio.current_time()))
-        if is_skipped or (self.is_sparing and self._skip(node)):
+        if is_skipped or self._may_skip(node):
             self._waiting[node] = (turn := trio.Event()), began
             try:
                 await turn.wait()

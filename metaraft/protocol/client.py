@@ -16,7 +16,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import note_activity, tick
+from cluster.idle import is_idle, note_activity, tick
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
@@ -253,6 +253,8 @@ class MetaClient:
         for number in itertools.count():
             await tick(MEMBERSHIP_POLL_S)
             up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
+            if is_idle():  # a member without a quorum is not idle, so the nearest member suffices
+                up = [slot for slot in up if self._channels[slot].is_local] or up
             if not (up and await self._fetch_membership(up[number % len(up)])):
                 note_activity()
 

@@ -117,6 +117,10 @@ class Member(Elector):
                 self.transfer = None
             if clock.now < self._SyncObj__newAppendEntriesTime:
                 return  # the library's tick is slow, and its step-down can wait for the next heartbeat
+        elif (
+            self.state == FOLLOWER and self._won_term is self.transfer is None and clock.now + 0.001 < self.next_timer()
+        ):
+            return  # no timer is due, and the library's tick is slow
         else:
             self._maybe_begin_pre_vote()
         led = self.state == LEADER

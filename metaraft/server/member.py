@@ -397,7 +397,7 @@ class Member:
             is_full = not can_preallocate(self._space.free, self.journal.preallocated.piece)
             self._reserve.note(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_cut()
-            await tick(NOTE_S)
+            await tick(NOTE_S, ticks=2)  # a report counts for longer
 
     def _decide_note(self) -> LeaderNote:
         ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()

@@ -38,16 +38,15 @@ def test_three_hosts_rest_and_wake_for_a_write_a_hung_disk_and_a_hung_steward():
     before = site.status()
     waits, sends = count_per_second(30)
     after = site.status()
-    print("COUNTS", waits, sends)
-    assert waits < 90
-    assert sends < 70
+    assert waits < 60
+    assert sends < 45
     assert after["state"] == "ok"
     assert [one["commit"] for one in after["members"]] == [one["commit"] for one in before["members"]]
 
     site.put("k")
     time.sleep(SETTLE_S)
     WORLD.send_signal(disk := site.process("chunk-2"), signal.SIGSTOP)
-    time.sleep(12)
+    time.sleep(12.5)
     status = site.status()
     assert [one["name"] for one in status["chunkds"] if not one["up"]] == ["chunk-2"]
     assert lease_holder(status) == lease_holder(before)

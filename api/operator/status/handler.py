@@ -176,6 +176,11 @@ class Status:
         await self._growth.maybe_sample(facts := await self.read())
         return facts
 
+    def is_settled(self) -> bool:
+        """Whether the periodic reading may be left out, because no subject times a problem. Measures the pressure."""
+        self._nodes.workers.pressure = self._pressure.read()
+        return not any(self._seen.values())
+
     @property
     def has_caught_up(self) -> bool:
         """Whether any reading has found that the cluster lacks nothing after the start of this host."""
