@@ -26,7 +26,7 @@ class Command[R](msgspec.Struct, frozen=True):
 
     @property
     def changed_keys(self) -> tuple[str, ...] | None:
-        """The object keys whose reads the command may change; None if it may change any read. Direct reads of these
+        """The object keys whose `GetObject` the command may change; None if it may change any. Direct reads of these
         keys go to the leader until the command is applied (`metaraft.direct.unapplied_keys`)."""
         return None
 

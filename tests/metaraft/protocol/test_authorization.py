@@ -82,7 +82,15 @@ async def test_a_chunk_daemon_neither_writes_nor_reads_the_metadata() -> None:
         daemon = ChunkdConfig(name="chunk-1", disk_id="0" * 32, listen="unix:c", directory="c")
         async with members_of(msgspec.structs.replace(config, chunkd=(daemon,))) as (_, client):
             await client.commit(Touch(), deadline=soon())
-            for method in (Method.COMMIT, Method.READ, Method.READ_AT, Method.INDEX, Method.NOTICE, Method.FIND):
+            for method in (
+                Method.COMMIT,
+                Method.READ,
+                Method.READ_AT,
+                Method.READ_AFTER,
+                Method.INDEX,
+                Method.NOTICE,
+                Method.FIND,
+            ):
                 assert await refusal(config, "chunk-1", method, b"") == "NotAClient"
                 assert await refusal(config, "chunk-9", method, b"", role=CHUNK_DAEMON) == "NotAClient"
                 assert await refusal(config, "steward", method, b"") != "NotAClient"
