@@ -2,6 +2,7 @@
 this host. A `Download` takes over if the pieces end early, the client stalls, or other downloads wait for memory."""
 
 from collections.abc import Callable, Iterator
+from math import inf
 
 import trio
 
@@ -30,7 +31,7 @@ class DirectDownload:
         self._at = start + len(first)
         self._stop = stop
         self._loan = loan
-        self._turn_until = trio.current_time() + HELD_S
+        self._turn_until = inf if self._at == stop else trio.current_time() + HELD_S
         self._download_from = download_from
         self._is_first_taken = False
         self._rest: Download | None = None

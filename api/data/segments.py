@@ -120,7 +120,7 @@ class Page:
     ) -> None:
         self.start = start
         self.segments = list(found)
-        self.stop = start + sum(segment.length for segment in self.segments)
+        self.stop = start + sum([segment.length for segment in self.segments])
         self.holders = dict(holders)
         self.read_at = read_at
 

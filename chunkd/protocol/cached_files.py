@@ -80,9 +80,8 @@ class CachedFiles:
             return False
 
     def _open(self, space: int, chunk_id: bytes) -> int:
-        return self._disk.open_nowait(
-            b"%b/space-%d/%02x/%b" % (self._folder, space, chunk_id[0], chunk_id.hex().encode())
-        )
+        name = chunk_id.hex().encode()
+        return self._disk.open_nowait(b"%b/space-%d/%b/%b" % (self._folder, space, name[:2], name))
 
     def _read_header(self, fd: int, chunk_id: bytes) -> tuple[int, bytes]:
         header = memoryview(bytearray(DATA_OFFSET))
