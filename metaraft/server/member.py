@@ -231,7 +231,7 @@ class Member:
             send=self._send,
             limits=config.limits,
             timings=config.timings,
-            is_sending=lambda: True in [channel.is_sending for channel in self._channels.values()],
+            is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
             wall_ms=wall_ms,
             on_membership=self._membership_sync.redial,
             publish=self._direct.publish,

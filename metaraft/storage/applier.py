@@ -69,7 +69,7 @@ LINGER_ENTRIES_MAX = 32
 OPEN_S = 0.05
 """How long the leader's transaction takes further slices (chosen: watches of feeds wait for its end)."""
 
-LARGE_BYTES_MIN = 64 * 1024
+LARGE_BYTES_MIN = 32 * 1024
 """The leader commits so many bytes of entries in a thread, and proposes further entries meanwhile (chosen)."""
 
 ROOM_PAUSE_S = 1.0
