@@ -55,6 +55,7 @@ def install() -> None:
     _seed_keys_and_dates()
     _seed_hashes()
     _cache_pure_functions()
+    _lower_thresholds()
 
 
 def replace_everywhere(old: object, new: object) -> None:
@@ -87,6 +88,13 @@ def _replace_system_calls() -> None:
     replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
     replace(cold_pages, major_faults=lambda: 0)
     replace(lock_table, _IN_MEMORY="tmp")
+
+
+def _lower_thresholds() -> None:
+    """A seed has too few clients for a large transaction."""
+    from metaraft.storage import applier
+
+    replace(applier, LARGE_BYTES_MIN=512)
 
 
 def _replace_forks() -> None:
