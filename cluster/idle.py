@@ -114,7 +114,7 @@ async def allow_idling(config: Config) -> None:
                 release_memory()
             _process.ticking.unpark_all()
             if now >= doze_at:
-                doze_at = now + DOZE_S - 0.5
+                doze_at = now + DOZE_S - (time.time() + 0.5) % DOZE_S
                 _process.dozing.unpark_all()
     finally:
         _process.may_idle = False

@@ -18,6 +18,7 @@ from api.workers.worker import Worker, run_workers
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity, file_version, has_authority
+from cluster.idle import idle_since
 from cluster.local.key_files import apis_with_other_keys
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
@@ -31,7 +32,7 @@ from metaraft.protocol.node_keys import HostState
 ROUND_S = 1.0
 """Pause between two rounds. A round in which nothing has changed costs one small query."""
 
-COMPARE_S = 10.0
+COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
 """How often the files of the host are compared with the shared ones while nothing changes (chosen)."""
 
 SURVEY_S = 5.0
@@ -56,7 +57,7 @@ class HostSync:
         self._registered: object = None
         self._reported: HostState | None = None
         self._synced: SyncState | None = None
-        self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and until when that counts
+        self._settled: tuple[object, float] = (None, 0.0)  # what left nothing to do, and when
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Follow until cancelled. With several hosts, it reports that it has started after a first, short round."""
@@ -82,14 +83,16 @@ class HostSync:
             return
         keys, recipient = await self._own_keys()
         inputs = (synced, keys, self._own and self._own[0])
-        if skips_settled and self._settled[0] == inputs and trio.current_time() < self._settled[1]:
+        settled, settled_at = self._settled
+        is_recent = trio.current_time() < settled_at + (IDLE_COMPARE_S if idle_since() < settled_at else COMPARE_S)
+        if skips_settled and settled == inputs and is_recent:
             return
         if await self._register(synced.registry, keys, recipient):
             synced = await read_sync_state(config, meta) or synced
         if (items := opened(synced, recipient)) is not None:
             state = await self._follow_files(synced, recipient, items)
             if synced.registry.enforced and state in synced.hosts and not (state.problem or state.differing):
-                self._settled = inputs, trio.current_time() + COMPARE_S
+                self._settled = inputs, trio.current_time()
         if not synced.registry.enforced and trio.current_time() >= self._survey_at:
             await survey(config, meta, self._me, own_sponsor(config))
             self._survey_at = trio.current_time() + SURVEY_S

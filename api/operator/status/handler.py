@@ -165,6 +165,7 @@ class Status:
         self._pressure = PressureGauge()
         self._growth = Growth(config, process.name, MetaCalls(meta, config.timings))
         self._seen: dict[str, dict[Hashable, float]] = {}
+        self._is_timing = False
 
     async def read(self) -> StatusFacts:
         """The state of the cluster."""
@@ -179,7 +180,7 @@ class Status:
     def is_settled(self) -> bool:
         """Whether the periodic reading may be left out, because no subject times a problem. Measures the pressure."""
         self._nodes.workers.pressure = self._pressure.read()
-        return not any(self._seen.values())
+        return not self._is_timing
 
     @property
     def has_caught_up(self) -> bool:
@@ -200,6 +201,7 @@ class Status:
             whole.add("unknown", f"not known: {', '.join(names)} ({cause})")
         known = {name: report for name, report in reports.items() if name not in causes}
         self._seen |= {name: report.seen for name, report in known.items()}
+        self._is_timing = any(report.is_timing for report in reports.values())
         findings = [one for report in known.values() for one in report.findings]
         _conclude(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]

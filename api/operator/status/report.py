@@ -135,6 +135,7 @@ class Report:
         self.backlogs: list[BacklogFacts] = []
         self.tables: list[Table] = []
         self.seen: dict[Hashable, float] = {}
+        self.is_timing = False  # whether a later reading may turn this one into a problem
         self._subject = subject
         self._survey = survey
         self._before = before
@@ -179,12 +180,12 @@ class Report:
     def is_failing(self, *attempt: Hashable, age_s: float = math.inf) -> bool:
         """Whether each reading for FAILING_S has found this attempt failed. A process that has just started has no
         readings, and judges by the age of the work."""
-        now = trio.current_time()
+        now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(attempt, now - age_s if self._before is None else now) >= FAILING_S
 
     def is_stalled(self, *progress: Hashable, extra_s: float = 0.0) -> bool:
         """Whether each reading for STALLED_S and `extra_s` has found the same progress."""
-        now = trio.current_time()
+        now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(progress, now) >= STALLED_S + extra_s
 
     def _first_seen(self, key: Hashable, now: float) -> float:
