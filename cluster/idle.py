@@ -63,11 +63,16 @@ def note_activity() -> None:
         _process.dozing.unpark_all()
 
 
+def tick_number() -> int:
+    """The number of the last tick, which is equal in all processes whose clocks agree."""
+    return int(time.time() / TICK_S + 0.1)
+
+
 async def tick(seconds: float, *, ticks: int = 1) -> None:
     """The pause of a task that must keep watch. In an idle process a short one lasts until the next tick, or until the
     next whole multiple of `ticks`."""
     if _process.is_idle and seconds <= TICK_S:
-        for _ in range(ticks - int(time.time() / TICK_S + 0.1) % ticks):
+        for _ in range(ticks - tick_number() % ticks):
             if _process.is_idle:
                 await _process.ticking.park()
     else:

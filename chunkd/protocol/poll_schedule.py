@@ -4,14 +4,14 @@ If every process polled every daemon in each interval, the polls would grow with
 polls `POLLS_MAX` daemons per interval, in turn, and skips the others. It never skips a daemon that it has a reason to
 doubt. The steward polls all daemons, and records those that are down in the metadata, which is such a reason.
 
-Each idle process gives turns, also among few daemons: at least one with each tick, and one to each within four ticks.
+Each idle process gives turns, also among few daemons: at least one in `idle_ticks`, and one to each within four ticks.
 """
 
 from collections.abc import Callable
 
 import trio
 
-from cluster.idle import TICK_S, is_idle, note_activity, tick
+from cluster.idle import TICK_S, is_idle, note_activity, tick, tick_number
 
 POLLS_MAX = 16
 """Polls per interval of daemons that are in order (chosen: each of 300 disks then has its turn within 20 s)."""
@@ -26,6 +26,7 @@ class PollSchedule[N]:
 
     def __init__(self, interval_s: float, skip: Callable[[N], bool]) -> None:
         self.is_sparing = False
+        self.idle_ticks = 1
         self._interval_s = interval_s
         self._skip = skip
         self._waiting: dict[N, tuple[trio.Event, float]] = {}  # with the time of the last poll, the oldest first
@@ -37,9 +38,9 @@ class PollSchedule[N]:
             await tick(self._interval_s)
             if self.is_sparing and len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
                 note_activity()  # the usual turns of so many daemons are rarer
-            overdue = trio.current_time() - IDLE_TURN_S
+            overdue, turns = trio.current_time() - IDLE_TURN_S, int(tick_number() % self.idle_ticks == 0)
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
-                is_due = (position == 0 or polled_at < overdue) if is_idle() else position < POLLS_MAX
+                is_due = (position < turns or polled_at < overdue) if is_idle() else position < POLLS_MAX
                 if not self._may_skip(node) or is_due:
                     turn.set()
 

@@ -153,7 +153,7 @@ class Scrub:
         return self._store.packs.records_after(self._position.pack, self._position.offset)
 
     def _next_files(self) -> list[Name]:
-        for space in self._store.spaces():
+        for space in self._store.spaces() if self._store.count or self._store.is_loading else ():
             after = self._position.chunk_id if space == self._position.space else b""
             if space >= self._position.space and (ids := self._store.file_page(space, after, PAGE)):
                 return [(space, chunk_id) for chunk_id in ids]

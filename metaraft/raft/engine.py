@@ -32,6 +32,10 @@ from metaraft.raft.messages import (
 from metaraft.raft.progress import Peer
 from metaraft.raft.pysyncobj_adapter import Node, clock
 
+_IDLE_SHARE = 0.28
+"""Idle heartbeats come before a notice for direct reads expires, and after about half of the shortest election timeout.
+Their responses come after about half of `leader_fallback_s`."""
+
 _ROUND_TRIP = attrgetter("round_trip_s")
 
 
@@ -322,7 +326,9 @@ class Member(Elector):
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         timings, peers = self._timings, self.peers.values()
-        idle_s = min(2.5 * timings.heartbeat_s, timings.election_timeout_min_s / 2, timings.leader_fallback_s / 4)
+        idle_s = _IDLE_SHARE * min(
+            10 * timings.heartbeat_s, 2 * timings.election_timeout_min_s, timings.leader_fallback_s
+        )
         rests = self.is_idle and idle_s > timings.heartbeat_s
         self._SyncObj__newAppendEntriesTime = clock.now + (idle_s if rests else timings.heartbeat_s)
         if rests and self._heartbeat_commit == self.log.last_index and all(peer.is_idle for peer in peers):
