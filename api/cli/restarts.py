@@ -27,7 +27,8 @@ class Restarts:
     def __init__(self, config: Config) -> None:
         self._config = config
         run = config.path(config.run)
-        self._running = {node.name for node in (*config.api, *config.steward) if read_pid(run / f"{node.name}.pid")}
+        names = [node.name for node in config.api] + [node.name for node in config.steward]
+        self._running = {name for name in names if read_pid(run / f"{name}.pid")}
         if is_open_to_hosts(config):
             self._running |= operate(config, lambda _meta, nodes: read_workers(nodes, is_command=True)).phases.keys()
 

@@ -217,6 +217,7 @@ async def test_the_command_shows_what_a_user_would_get(slapd, tmp_path):
     for words, works, text in (
         ([], True, "works"),
         (["007"], True, f"group   {group('staff')}\npolicy  AmazonS3ReadOnlyAccess\n"),
+        (["007", "--json"], True, '"AmazonS3ReadOnlyAccess"'),
         (["eve"], False, "cannot sign in"),
         (["nobody"], False, "finds no user"),
     ):

@@ -68,7 +68,7 @@ def cp(
     trilith cp s3://photos/cat.jpg s3://backup/  copy inside the store
 
     s3:// may be left out: a name that begins with an existing bucket is in the store. A name that begins with ./ or /
-    is always a file, and - is standard input or output.
+    is always a file, and - is standard input or output. In scripts, always write s3:// or ./.
 
     With --recursive, BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
 

@@ -380,7 +380,10 @@ def rm(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay."""
+    """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay.
+
+    With --recursive, a prefix without keys is no error, and the command stops at the first key that is refused.
+    """
     refuse_version_of_many(version, recursive=recursive)
     with client_of(directory, endpoint) as client:
         if recursive:
