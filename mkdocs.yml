@@ -1,7 +1,5 @@
-# The manual as a website. `mkdocs build` writes it to build/site, and fails on a broken link or anchor.
-# tests/clients/requirements/site.txt lists the packages that it needs.
+# The manual as a website. `make site` runs .ci/site/build.py, which adds the assets and the pages of the commands.
 site_name: Trilith
-site_dir: build/site
 strict: true
 
 validation:
@@ -12,7 +10,22 @@ validation:
 
 theme:
   name: material
-  font: false
+  font: false # the theme would load its fonts from another site
+  favicon: assets/icon.svg
+  logo: assets/icon.svg
+  features: [content.code.copy, navigation.footer, navigation.prune]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: custom
+      toggle: { icon: material/weather-night, name: Switch to dark mode }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: custom
+      toggle: { icon: material/weather-sunny, name: Switch to light mode }
+
+extra_css: [assets/site.css]
+extra_javascript: [assets/copy.js]
 
 markdown_extensions:
   - sane_lists

@@ -1,12 +1,20 @@
-"""MkDocs builds the manual as a website, and its configuration lets no broken link pass."""
+"""The manual as a website: it has every page and command, has no broken link, and needs no other site."""
 
+import html
+import re
 import shutil
 import subprocess
+import sys
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
-from tests.clients.environments import environment
+from api.cli.commands import LISTED
+from tests.api.cli.listed import listed_commands, listed_options
+from tests.clients.environments import FOLDER, environment
 
 pytestmark = pytest.mark.clients
 
@@ -14,18 +22,49 @@ ROOT = Path(__file__).parents[2]
 
 
 def build(checkout, site):
-    line = [environment("site"), "-m", "mkdocs", "build", "--site-dir", site]
-    return subprocess.run(line, cwd=checkout, capture_output=True, text=True, check=False)
+    line = [sys.executable, checkout / ".ci/site/build.py", site]
+    return subprocess.run(line, capture_output=True, text=True, check=False)
 
 
-def test_the_site_has_every_page(tmp_path):
-    done = build(ROOT, tmp_path)
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    done = build(ROOT, folder := tmp_path_factory.mktemp("served") / "trilith")
     assert done.returncode == 0, done.stderr
-    assert len(list(tmp_path.rglob("index.html"))) == len(list((ROOT / "docs").rglob("*.md")))
+    return folder
+
+
+def test_the_site_has_every_page_and_the_help_of_every_option(site):
+    assert len([*site.rglob("index.html")]) == len([*(ROOT / "docs").rglob("*.md")]) + len(LISTED) + 1
+    for name, command in listed_commands().items():
+        page = (site / "cli" / name.split()[0] / "index.html").read_text()
+        section = page.partition(f'id="trilith-{name.replace(" ", "-")}"')[2].partition("<h2")[0]
+        text = html.unescape(re.sub("<[^>]*>", "", section))
+        for flag, option in listed_options(command).items():
+            assert flag in text, name
+            assert " ".join((option.help or "").replace("`", "").split()) in text, name
+
+
+def test_no_file_embeds_a_file_of_another_site(site):
+    embedded = re.compile(r"""(?:\bsrc=|<link[^>]*href=|url\(|@import )["']?(?:https?:)?//\S*""")
+    files = [*site.rglob("*.html"), *site.rglob("*.css")]
+    assert [found for file in files for found in embedded.findall(file.read_text())] == []
+
+
+def test_dark_mode_copying_diagrams_and_search_work_without_other_sites(site):
+    drawn = [page.parent for page in site.rglob("index.html") if 'class="mermaid"' in page.read_text()]
+    places = ["", "console/", "cli/", "cli/sync/", *(f"{page.relative_to(site)}/" for page in drawn)]
+    python = environment("console", FOLDER / "console/requirements.txt")
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=site.parent)) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/{site.name}/"  # below a path, as on GitHub Pages
+        code = subprocess.call([python, FOLDER / "console/manual.py", url, *places])
+        server.shutdown()
+    assert code == 0
 
 
 def test_a_broken_anchor_fails_the_build(tmp_path):
-    shutil.copytree(ROOT / "docs", tmp_path / "docs")
+    for folder in ("docs", ".ci", "api/console/static"):
+        shutil.copytree(ROOT / folder, tmp_path / folder)
     shutil.copy(ROOT / "mkdocs.yml", tmp_path)
     with (tmp_path / "docs" / "README.md").open("a") as index:
         index.write("\n[Broken](install.md#no-such-section)\n")

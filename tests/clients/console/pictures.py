@@ -1,7 +1,4 @@
-"""Fills a new cluster of four disks, and takes the pictures of docs/console.md. It runs in the walk's environment:
-
-AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python pictures.py http://127.0.0.1:9001 docs/images
-"""
+"""Fills a new cluster of four disks, and takes the pictures of docs/console.md. `make pictures` runs it."""
 
 import json
 import sys
@@ -24,12 +21,15 @@ PAINT = """async ([path, hue]) => {
 }"""
 
 PLACES = {
-    "overview": "overview",
-    "objects": "buckets/photos/2026/",
-    "object": "buckets/photos/2026/?show=2026/Hills at dawn.png",
-    "settings": "settings/photos",
-    "timeline": "timeline/backups",
+    "overview": ("overview", ":9000"),
+    "objects": ("buckets/photos/2026/", "Winter.png"),
+    "object": ("buckets/photos/2026/?show=2026/Hills at dawn.png", ", current"),
+    "settings": ("settings/photos", "Each object has"),
+    "timeline": ("timeline/backups", "release-4.2"),
 }
+"""For each picture, its page and a text that appears late."""
+
+LOADED = "!document.body.innerText.includes('Loading') && [...document.images].every(image => image.complete)"
 
 
 def fill(visitor: Visitor) -> None:
@@ -55,9 +55,11 @@ def main(url: str, folder: str) -> None:
     with chromium() as browser:
         visitor = signed_in(browser, url)
         fill(visitor)
-        for name, place in PLACES.items():
+        for name, (place, text) in PLACES.items():
             visitor.go(place)
             visitor.page.reload(wait_until="networkidle")
+            visitor.see(text)
+            visitor.page.wait_for_function(f"() => {LOADED}")
             visitor.page.screenshot(path=f"{folder}/{name}.png")
         visitor.go("cluster")
         visitor.press("Drain chunk-4")

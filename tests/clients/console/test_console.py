@@ -12,11 +12,13 @@ from pathlib import Path
 import pytest
 import trio
 
+from api.cli.local.first_start import ROOT_VARIABLES
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
 from tests.api.backup.site import running_site
 from tests.api.served_cluster import served
 from tests.clients.environments import environment
+from tests.folders import DISK, short_folder
 from tests.polling import block_until
 from tests.probe.conftest import Http
 
@@ -62,3 +64,35 @@ async def test_a_browser_brings_an_object_back_from_a_backup(tmp_path) -> None:
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         await trio.run_process([python, HERE / "saved.py", access.endpoint, tmp_path], env=os.environ | keys)
         await site.assert_readable(key)
+
+
+@pytest.mark.clients
+@pytest.mark.skipif(os.getuid() != 0, reason="namespaces need root")
+def test_the_pictures_of_the_manual_can_be_taken(tmp_path) -> None:
+    """Namespaces give the cluster the usual ports, and names that are the same on each machine."""
+    python, pictures = environment("console", HERE / "requirements.txt"), os.environ.get("TRILITH_PICTURES", tmp_path)
+    script = """
+        trilith=$1; mount --bind "$2" /srv; shift 2
+        ip link set lo up; hostname store
+        "$trilith" up /srv/trilith --chunkds=4 --apis=1 --detach
+        trap '"$trilith" down /srv/trilith' EXIT
+        "$@"
+    """
+    keys = dict(
+        zip((*ROOT_VARIABLES, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), 2 * ("admin", 40 * "s"), strict=True)
+    )
+    with short_folder(DISK) as folder:
+        line = [
+            "unshare",
+            "--mount",
+            "--net",
+            "--uts",
+            "sh",
+            "-ec",
+            script,
+            "sh",
+            Path(sys.executable).with_name("trilith"),
+        ]
+        line += [folder, python, HERE / "pictures.py", "http://127.0.0.1:9001", pictures]
+        subprocess.run(line, env=os.environ | keys, check=True)
+    assert sorted(os.listdir(pictures)) == sorted(os.listdir(HERE.parents[2] / "docs/images"))
