@@ -20,7 +20,7 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full versions compatibility bench deb clean
+.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full versions compatibility bench deb site pictures release clean
 
 help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
@@ -32,6 +32,9 @@ help:
 	@echo 'make bench      Trilith beside MinIO, on one folder, three hosts and one machine; MINIO=... chooses rows and options'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'
+	@echo 'make site       the manual as a website, in build/site'
+	@echo 'make pictures   takes the pictures of the console in docs/images again'
+	@echo 'make release    wheel, source, Debian package, images, chart and site of this commit, in dist/release'
 	@echo 'make setup      the environment in $(VENV)'
 
 setup: $(TOOLS)
@@ -95,6 +98,15 @@ endif
 
 deb: setup
 	.ci/deb/build $(BIN)/python dist
+
+site: setup
+	$(BIN)/python .ci/site/build.py build/site
+
+pictures: setup
+	TRILITH_PICTURES=$(CURDIR)/docs/images $(BIN)/python -m pytest tests/clients/console/test_console.py -k pictures --no-skips
+
+release: setup
+	.ci/release dist/release
 
 clean:
 	rm -rf $(VENV) .python .clients build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -16,7 +16,7 @@ import pytest
 
 from tests.deploy import podman
 from tests.deploy.debian import ROOT
-from tests.deploy.engine import Engine
+from tests.deploy.engine import Base, Engine
 from tests.folders import DISK, short_folder
 from tests.polling import block_until
 from tests.stored.releases import RELEASES, extract_source
@@ -34,9 +34,9 @@ def module_engine():
                 line = [program, "build", f"--build-arg=BASE={BASE}", *options, checkout]
                 subprocess.run(line, env=os.environ | {"BUILDAH_FORMAT": "docker"}, check=True)
 
-            engine = Engine([program], {}, build, stack)
+            engine = Engine([program], {}, build, lambda: Base(BASE, [f"--build-arg=BASE={BASE}"], []), stack)
         elif os.getuid() == 0 and shutil.which("podman"):
-            engine = Engine(stack.enter_context(podman.isolated(folder)), {}, podman.build, stack)
+            engine = Engine(stack.enter_context(podman.isolated(folder)), {}, podman.build, podman.base, stack)
         else:
             pytest.skip("containers need TRILITH_TEST_ENGINE, or root and `.ci/packages deploy`")
         if engine.is_podman:

@@ -28,11 +28,11 @@ class Failed(Exception):
     """A command has failed. The text has its exit code and all its output."""
 
 
-def call(*line, given: str = "", environment: Mapping[str, str] = {}, merged: bool = False) -> str:
+def call(*line, given: str = "", environment: Mapping[str, str] = {}, merged: bool = False, timeout_s=WAIT_S) -> str:
     """Run a command and return its output, if `merged` with its standard error. Raises Failed."""
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT if merged else subprocess.PIPE}
     variables = {**os.environ, **environment}
-    done = subprocess.run(line, input=given, env=variables, text=True, timeout=WAIT_S, check=False, **pipes)
+    done = subprocess.run(line, input=given, env=variables, text=True, timeout=timeout_s, check=False, **pipes)
     if done.returncode:
         raise Failed(f"{' '.join(map(str, line))}\nexit code {done.returncode}\n{done.stdout}{done.stderr or ''}")
     return done.stdout
@@ -47,12 +47,22 @@ def s3_client(url: str, access_key: str, secret_key: str, **config):
 
 
 @dataclass
+class Base:
+    """The base image, and the options with which a build or a container on that image can install packages."""
+
+    name: str
+    build_options: list[str]
+    run_options: list[str]
+
+
+@dataclass
 class Engine:
     """A container engine. `removals` removes what its methods create."""
 
     line: list[str]
     environment_of_compose: dict[str, str]
     build: Callable[[str, Path, list[str]], object]
+    base: Callable[[], Base]
     removals: ExitStack
 
     def __call__(self, *words, **options) -> str:

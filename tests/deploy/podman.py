@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.deploy import debian
+from tests.deploy.engine import Base
 
 _IMAGES = debian.CACHE / "images"
 _LIMITS = ["nofile=4096:4096", "nproc=4096:4096"]  # Podman's defaults may exceed the hard limits
@@ -28,24 +29,35 @@ def isolated(folder: Path):
             yield ["nsenter", f"--target={holder.pid}", "--mount", "--net", *_configured(folder, "/run/pod", _IMAGES)]
 
 
-def build(name: str, checkout: Path, options: list[str]) -> None:
-    """Build an image on the Debian tree, unless the store has an image of this name."""
-    base = f"localhost/{debian.tree().parent.name}"
-    mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]
-    if (stamp := _IMAGES / f"built-{debian.digest(base, name)}").exists():  # no wait for the build of another run
-        return
-    with debian.locked("images"):
-        if stamp.exists():
-            return
-        podman = _builder()
-        if subprocess.call([*podman, "image", "exists", base]):
+def base(checkout: Path = debian.ROOT) -> Base:
+    """The Debian tree as an image, with the packages that a checkout needs."""
+    name = f"localhost/{debian.tree().parent.name}"
+
+    def import_tree() -> None:
+        if subprocess.call([*_builder(), "image", "exists", name]):
             with subprocess.Popen(["tar", "-cC", debian.tree(), "."], stdout=subprocess.PIPE) as tar:
                 path = "--change=ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
-                subprocess.run([*podman, "import", path, "-", base], stdin=tar.stdout, check=True)
-        offline = ["--pull-never", "--network=host", f"--build-arg=BASE={base}", *mounts]
-        limits = [f"--ulimit={limit}" for limit in _LIMITS]
-        subprocess.run([*podman, "build", "--format=docker", *offline, *limits, *options, checkout], check=True)
-        stamp.touch()
+                subprocess.run([*_builder(), "import", path, "-", name], stdin=tar.stdout, check=True)
+
+    _once(debian.digest(name), import_tree)
+    mounts = [f"--volume={folder}:{inside}:ro" for inside, folder in debian.sources(checkout).items()]
+    limits = [f"--ulimit={limit}" for limit in _LIMITS]
+    return Base(name, ["--pull-never", "--network=host", f"--build-arg=BASE={name}", *mounts, *limits], mounts)
+
+
+def build(name: str, checkout: Path, options: list[str]) -> None:
+    """Build an image on the Debian tree, unless the store has an image of this name."""
+    below = base(checkout)
+    words = ["build", "--format=docker", *below.build_options, *options, checkout]
+    _once(debian.digest(below.name, name), lambda: subprocess.run([*_builder(), *words], check=True))
+
+
+def _once(digest: str, add_image) -> None:
+    if not (stamp := _IMAGES / f"built-{digest}").exists():  # no wait for the build of another run
+        with debian.locked("images"):
+            if not stamp.exists():
+                add_image()
+                stamp.touch()
 
 
 def _builder() -> list[str]:

@@ -1,0 +1,40 @@
+# Runs the parts of `make test-full` side by side. Each part draws fresh seeds, and prints how to repeat them.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  part:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [simulated, cluster, nodes, exhaustive, models, faults, long, clients, tools, deploy, versions]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    container:
+      image: python:3.13-bookworm # .ci/packages names the packages of Debian 12
+      # The tests make namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
+      options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the upgrades run earlier releases from the history
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make test-full PARTS=${{ matrix.part }}
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: results-${{ matrix.part }}
+          path: .git/test-results
+          include-hidden-files: true

@@ -1,0 +1,138 @@
+"""Outside the checkout, each file of `make release` installs a Trilith that stores and returns an object.
+
+The tests build a release of the working tree, unless TRILITH_TEST_RELEASE names the folder of a built one.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from tests.clients import environments
+from tests.deploy.debian import ROOT, online
+from tests.deploy.engine import Failed, call
+from tests.folders import DISK, short_folder
+from trilith import __version__
+
+DATA = "stored in chunks\n" * 1000
+ROUND_TRIP = """
+    trilith up store --detach --members=1 --chunkds=1 --apis=1 --port=0 --admin-port=0 >&2 </dev/null
+    trap 'trilith down store >&2' EXIT
+    trilith put - default/key --dir store >&2
+    trilith cat default/key --dir store
+"""
+
+
+@pytest.fixture(scope="module")
+def repository():
+    """A new git repository, whose only commit has the working tree."""
+    with short_folder(DISK) as made:
+        for name in call("git", "-C", ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0"):
+            if (ROOT / name).is_file():
+                (made / name).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(ROOT / name, made / name)
+        for words in (["init"], ["add", "--all", "--force"], ["commit", "--message=release"]):
+            call("git", "-C", made, "-c", "user.name=test", "-c", "user.email=test@example.com", *words)
+        (made / ".venv").symlink_to(sys.prefix)
+        (made / ".git/info/exclude").write_text(".venv")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def release(module_engine, repository):
+    if built := os.environ.get("TRILITH_TEST_RELEASE"):
+        return Path(built).absolute()
+    engine, base = shlex.join(module_engine.line), module_engine.base()
+    (wrapper := repository / ".git/engine").write_text(f"""#!/bin/sh
+        verb=$1; shift
+        case $verb in
+          build) set -- {shlex.join(base.build_options)} "$@" ;;
+          run) set -- --env=DPKG_DEB_COMPRESSOR_TYPE=none {shlex.join(base.run_options)} "$@" ;;
+        esac
+        exec {engine} "$verb" "$@"
+    """)
+    wrapper.chmod(0o755)
+    variables = {"ENGINE": str(wrapper), "IMAGE": "localhost/trilith-test-release", "TAG": f"v{__version__}"}
+    with online():
+        call(repository / ".ci/release", repository / "dist/release", environment=variables, timeout_s=3600)
+    return repository / "dist/release"
+
+
+def only(release, pattern):
+    [file] = release.glob(pattern)
+    return file
+
+
+def image_in(file):
+    with tarfile.open(file) as archive:
+        return json.load(archive.extractfile("manifest.json"))[0]["RepoTags"][0]
+
+
+@pytest.mark.parametrize("source", ["*.whl", "*-source.tar.gz", "git"])
+def test_a_python_package_stores_an_object(release, repository, folder, source):
+    wanted = f"git+{repository.as_uri()}" if source == "git" else only(release, source)
+    with online():
+        uv = environments.environment("uv").with_name("uv")
+        places = {"UV_TOOL_DIR": f"{folder}/tools", "UV_TOOL_BIN_DIR": f"{folder}/bin"}
+        call(uv, "tool", "install", "--python", sys.executable, wanted, environment=places)
+    alone = ["env", "--ignore-environment", f"--chdir={folder}", f"HOME={folder}", f"PATH={folder}/bin"]
+    assert call(*alone, "/bin/sh", "-ec", ROUND_TRIP, given=DATA) == DATA
+
+
+def test_the_debian_package_stores_an_object(engine, release):
+    base = engine.base()
+    install = "(apt-get update; apt-get install --yes --no-install-recommends /release/*.deb) >&2 </dev/null; cd /srv"
+    options = ["--rm", "--interactive", f"--volume={release}:/release:ro", *base.run_options]
+    assert engine("run", *options, base.name, "sh", "-ec", install + ROUND_TRIP, given=DATA) == DATA
+
+
+@pytest.mark.parametrize(("pattern", "user"), [("*-image-a*", "1000"), ("*-image-minio-*", "0")])
+def test_an_image_stores_an_object(engine, release, pattern, user):
+    image = image_in(file := only(release, pattern))
+    engine("rmi", "--force", image)  # so that the file is tested, not what the build has left
+    engine("load", "--input", file)
+    container = engine.start("--env=MINIO_DEFAULT_BUCKETS=default", image)
+    container.retry("trilith", "put", "-", "default/key", "--dir=/data", given=DATA)
+    assert container.run("trilith", "cat", "default/key", "--dir=/data") == DATA
+    assert container.run("id", "-u").strip() == user
+    if user != "0":
+        container.wait_healthy()
+    assert container.stop() == 0
+
+
+def test_the_chart_uses_the_image_of_the_release(release):
+    images = re.findall(r'image: "(.*)"', call("helm", "template", only(release, "*-chart.tgz")))
+    assert set(images) == {image_in(only(release, "*-image-a*"))}
+
+
+def test_each_file_has_its_checksum(release):
+    checked = call("env", f"--chdir={release}", "LC_ALL=C", "sha256sum", "--check", "SHA256SUMS").splitlines()
+    assert set(checked) == {f"{file.name}: OK" for file in release.iterdir() if file.name != "SHA256SUMS"}
+    assert "/cli/sync/index.html" in call("tar", "-tf", only(release, "*-site.tar.gz"))
+
+
+def test_the_list_of_dependencies_has_each_library_with_its_licence(release):
+    rows = [line.split("\t") for line in only(release, "*.tsv").read_text().splitlines()]
+    assert [row for row in rows if len(row) != 4 or not all(row)] == []
+    listed = {f"{name.replace('-', '_')}-{version}".lower() for source, name, version, _ in rows if source == "pypi"}
+    packed = re.findall(r"([^/]+)\.dist-info/\n", call("dpkg-deb", "--contents", only(release, "*.deb")).lower())
+    assert set(packed) - listed == {f"trilith-{__version__}"}
+    assert ["debian", "curl"] in [row[:2] for row in rows]
+
+
+def test_a_wrong_tag_a_changed_tree_and_an_existing_folder_are_refused(repository, folder):
+    script = repository / ".ci/release"
+    with pytest.raises(Failed, match="the tag is v0, but"):
+        call(script, folder / "new", environment={"TAG": "v0"})
+    with pytest.raises(Failed, match="exists"):
+        call(script, folder)
+    (repository / "stray").touch()
+    with pytest.raises(Failed, match="differs from its commit"):
+        call(script, folder / "new")
+    (repository / "stray").unlink()
