@@ -189,7 +189,7 @@ class DirectReader:
 
     def _get(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> Found:
         # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
-        shared, shared_by = self._shared, (rows.get(APPLIED_KEY), query.bucket, known)
+        shared, shared_by = self._shared, (rows.get_unverified(APPLIED_KEY), query.bucket, known)
         if shared[0] != shared_by:
             shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
         _, stored_bucket, revision, changed = shared
@@ -202,7 +202,7 @@ class DirectReader:
 
     async def _ask_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> Found | None:
         """Let the leader read its own database."""
-        if trio.current_time() < self._finds_from:
+        if self._finds_from > -inf and trio.current_time() < self._finds_from:
             return None
         confirmed, position = self._confirmation.join(leader, encode(QueryRequest(space, query, known)))
         await confirmed.ended.wait()
@@ -210,7 +210,10 @@ class DirectReader:
             return None
         if not confirmed.answers:  # its database is cold
             self._finds_from = trio.current_time() + SKIPPED_S
-        return _decoded(confirmed.answers[position]) if position < len(confirmed.answers) else None
+        if position >= len(confirmed.answers):
+            return None
+        encoded, revision, changed = confirmed.answers[position]
+        return decode_answer(encoded), revision, changed
 
     async def _ask_follower(
         self, leader: Channel | None, index: int, query: Query[Any], space: int, known: int
@@ -221,7 +224,10 @@ class DirectReader:
             return None
         follower = min(followers, key=lambda channel: self._skipped_until.get(channel.peer, -inf))
         response = await self._read_after(follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known)))
-        return _decoded(_decode_found(response)) if response else None
+        if not response:
+            return None
+        encoded, revision, changed = _decode_found(response)
+        return decode_answer(encoded), revision, changed
 
     async def _read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
         """The response to READ_AFTER; empty after an error."""
@@ -277,11 +283,6 @@ class DirectReader:
                     held.callback(self._members.remove, member)
                     with member.in_use:
                         await stream.wait_closed()
-
-
-def _decoded(answer: Answer) -> Found:
-    encoded, revision, changed = answer
-    return decode_answer(encoded), revision, changed
 
 
 async def _receive_notice(stream: TransferStream) -> mmap.mmap:

@@ -8,7 +8,18 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from metaraft.protocol.model import Assembled, Bucket, Chunk, Inline, Parts, UploadedPart, Version, Which, is_storable
+from metaraft.protocol.model import (
+    Assembled,
+    Bucket,
+    Chunk,
+    Coded,
+    Inline,
+    Parts,
+    UploadedPart,
+    Version,
+    Which,
+    is_storable,
+)
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
@@ -80,7 +91,8 @@ def get_in_bucket(rows: Reader, space: int, query: GetObject, stored_bucket: byt
             found = named_version(rows, bucket, key, query.which, newest)
     if found is None:
         return _missing(query)
-    return _answer(rows, query, bucket, _decode(found[1]), found is newest, "")
+    version = decode_version(found[1]) if len(found[1]) < _LONG_ROW_BYTES else _decode(found[1])
+    return _answer(rows, query, bucket, version, found is newest, "")
 
 
 def _get_in_alias(rows: Reader, space: int, query: GetObject) -> ObjectFound | Failed:
@@ -126,20 +138,20 @@ def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, cu
         if start or length < version.size:
             chunks = _in_range(chunks, start, start + length)
         for scheme, refs in chunks:
-            note_holders(rows, space, scheme, refs, holders)
-        stripes = first_stripes(rows, space, chunks)
+            if isinstance(scheme, Coded):
+                stripes = stripes or first_stripes(rows, space, chunks)
+            else:
+                note_holders(rows, space, scheme, refs, holders)
     return ObjectFound(bucket, version, holders, parts, current, stripes, query.key, restored_until_ms, alias)
 
 
 def _decode(row: bytes) -> Version:
-    """As `decode_version`. Any thread may call it."""
-    if len(row) < _LONG_ROW_BYTES:
-        return decode_version(row)
+    """As `decode_version`, and keep a long row decoded. Any thread may call it."""
     name = len(row), row[:32]  # the revision and the time; comparing a whole row is far quicker than hashing it
     if (known := _decoded.get(name)) is not None and known[0] == row:
         return known[1]
     version = decode_version(row)
-    if not isinstance(version.body, Inline):
+    if len(row) >= _LONG_ROW_BYTES and not isinstance(version.body, Inline):
         if sum([length for length, _ in _decoded.copy()]) + len(row) > _DECODED_BYTES_MAX:
             _decoded.clear()
         _decoded[name] = row, version

@@ -45,17 +45,18 @@ def major_faults() -> int:
 class ColdPages:
     """Whether a database counts as cold in this process."""
 
+    faults_until = -inf
+
     def __init__(self) -> None:
         self.is_large = False
         """Whether the database is too large to stay in the page cache."""
-        self._faults_until = -inf
         self._loop_faults = major_faults()
         self._waits_s = deque[float](maxlen=_SAMPLES)
 
     @property
     def has_faults(self) -> bool:
         """Whether a slow fault was recent."""
-        return time.monotonic() < self._faults_until
+        return time.monotonic() < self.faults_until
 
     @property
     def is_cold(self) -> bool:
@@ -75,14 +76,14 @@ class ColdPages:
         if faults := major_faults() - before:
             self._waits_s.append(((now := time.monotonic()) - began) / faults)
             if now > began + SLOW_S:
-                self._faults_until = now + COLD_S
+                self.faults_until = now + COLD_S
         return result
 
     def check_loop(self) -> float:
         """Raises MayBlock if a read on the event loop is slow because of faults. Returns the time of the next check."""
         now, before, self._loop_faults = time.monotonic(), self._loop_faults, major_faults()
         if self._loop_faults > before:
-            self._faults_until = now + COLD_S
+            self.faults_until = now + COLD_S
             raise MayBlock
         return now + SLOW_S
 
@@ -104,14 +105,15 @@ class Readers:
 
     def read_nowait[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
         """Read on the event loop. Raises MayBlock."""
-        if self.pages.is_cold:
+        pages, now = self.pages, time.monotonic()
+        if pages.is_large or now < pages.faults_until:  # `is_cold` without its calls
             raise MayBlock
         with self.env.begin() as txn:
-            rows = GapVerifyingReader(txn, time.monotonic() + SLOW_S, self.pages.check_loop)
+            rows = GapVerifyingReader(txn, now + SLOW_S, pages.check_loop)
             result = read(rows, *arguments)
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
-                self.pages.check_loop()
+                pages.check_loop()
         return result
 
     async def read_in_thread[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:

@@ -25,14 +25,14 @@ class GapVerifyingReader:
         self.check_at = check_at
         self._check = check
         self._txn = txn
-        self._get = txn.get
+        self.get_unverified = txn.get
         self._cursor = txn.cursor()
         self._at = b""  # the key of the verified row that the cursor is at, if any
 
     def get(self, key: bytes) -> bytes | None:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
-        if (stored := self._get(key)) is not None:
+        if (stored := self.get_unverified(key)) is not None:
             return unseal(key, stored)
         if self.first(key, key + b"\0") is not None:
             raise _out_of_order(key)

@@ -4,6 +4,7 @@ Any number of hosts may be down, but only one failure zone loses synced data: th
 excuses the loss of an acknowledged write.
 """
 
+import math
 import posix
 import signal
 import threading
@@ -129,16 +130,16 @@ class Faults:
 
     def cold_pages(self) -> None:
         """Let all databases count as cold, and hold up the threads that use them."""
-        has_faults, measured = vars(ColdPages)["has_faults"], ColdPages.measured
+        measured = ColdPages.measured
 
         def slowly(pages: ColdPages, work: Callable[..., object], *arguments: object) -> object:
             WORLD.sleep(self._rng.uniform(0, 2 if self._rng.random() < 0.01 else 0.02))
             return measured(pages, work, *arguments)
 
         self._note("cold pages", "for 5 s")
-        replace(ColdPages, has_faults=True, measured=slowly)
+        replace(ColdPages, faults_until=math.inf, measured=slowly)
         WORLD.sleep(5)
-        replace(ColdPages, has_faults=has_faults, measured=measured)
+        replace(ColdPages, faults_until=-math.inf, measured=measured)
 
     # ---- hosts
 
