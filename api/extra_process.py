@@ -14,7 +14,7 @@ import trio
 
 from api.app import Apps, compose
 from api.extras.counts import Counts
-from api.extras.messages import OF_PUBLIC_PORT, REPORT_S, Reply, Report, Setup, receive, send
+from api.extras.messages import OF_PUBLIC_PORT, PASSED_MAX, REPORT_S, Reply, Report, Setup, receive, send
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import TIMEOUT_S
 from api.process import GRACEFUL_SHARE, start_services
@@ -73,13 +73,17 @@ class _Channel(Listener):
         super().__init__(channel, tls)
         self._stop = stop
 
-    def accept_nowait(self) -> Arrival:
-        origin, passed, _, _ = socket.recv_fds(self.socket, 1, 1)
-        if not origin:
-            self._stop()
-        if not passed:
-            raise BlockingIOError
-        return socket.socket(fileno=passed[0]), self.public_tls if origin == OF_PUBLIC_PORT else self.tls
+    def arrivals(self, most: int) -> list[Arrival]:
+        found: list[Arrival] = []
+        with suppress(BlockingIOError):
+            while len(found) < most:
+                origin, passed, _, _ = socket.recv_fds(self.socket, 1, PASSED_MAX)
+                if not origin:
+                    self._stop()
+                    break
+                tls = self.public_tls if origin == OF_PUBLIC_PORT else self.tls
+                found += [(socket.socket(fileno=descriptor), tls) for descriptor in passed]
+        return found
 
 
 class _Question:

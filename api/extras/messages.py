@@ -15,7 +15,10 @@ from cluster.rpc.streams import Connection
 REPORT_S = 0.25
 
 OF_PORT, OF_PUBLIC_PORT = b"o", b"p"
-"""The byte that is sent with a connection."""
+"""The byte that is sent with connections."""
+
+PASSED_MAX = 64
+"""Connections in one message. Linux allows 253 (unix(7))."""
 
 
 class Setup(msgspec.Struct, frozen=True):

@@ -17,11 +17,12 @@ import trio
 from api.data.worker_reports import decode_workers
 from api.extras.counts import Counts, add_gauges
 from api.extras.load import ROUND_S, wait_until_busy
-from api.extras.messages import OF_PORT, OF_PUBLIC_PORT, Reply, Report, Setup, receive, send
+from api.extras.messages import OF_PORT, OF_PUBLIC_PORT, PASSED_MAX, Reply, Report, Setup, receive, send
 from api.extras.sizing import PROCESS_BYTES, Demand, budget_of_each, processes_max, surpluses
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.process import Process
 from api.server.public_port import closed_port
+from api.server.sockets import Arrival
 from api.workers.states import WorkerState, WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, Config
 from cluster.identity import Credentials
@@ -62,6 +63,20 @@ class _Extra:
     silent_rounds: int = 0
     empty_rounds: int = 0
     is_stopping: bool = False
+
+    def take(self, arrivals: list[Arrival], *, is_public: bool) -> bool:
+        """Pass connections to the process and close them here, or return False."""
+        self.active += len(arrivals)  # also after a failure, so that the other processes get their turn
+        if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
+            return False
+        origin = OF_PUBLIC_PORT if is_public else OF_PORT
+        try:
+            socket.send_fds(self.channel, [origin], [client.fileno() for client, _ in arrivals])
+        except OSError:  # the process has ended, or is far behind
+            return False
+        for client, _ in arrivals:
+            client.close()
+        return True
 
 
 @dataclass(eq=False)
@@ -121,16 +136,17 @@ class Pool(trio.abc.AsyncResource):
                 add_gauges(total, extra.report.metrics)
         return total
 
-    def _pass_on(self, client: socket.socket, is_public: bool) -> bool:
-        extra = min(self._takers, key=attrgetter("active"), default=None)
-        if extra and extra.active <= self._active and extra.channel and extra.report:
-            extra.active += 1
-            if extra.report.has_public_certificate or not is_public:
-                with suppress(OSError):  # the process has ended, or is far behind
-                    socket.send_fds(extra.channel, [OF_PUBLIC_PORT if is_public else OF_PORT], [client.fileno()])
-                    return True
-        self._active += 1
-        return False
+    def _pass_on(self, arrivals: list[Arrival], is_public: bool) -> list[Arrival]:
+        """Each message wakes a process. So the runs of connections grow with the connections of this round."""
+        kept: list[Arrival] = []
+        while arrivals:
+            size = min(PASSED_MAX, 1 + self._active // 8)
+            run, arrivals = arrivals[:size], arrivals[size:]
+            extra = min(self._takers, key=attrgetter("active"), default=None)
+            if extra is None or extra.active > self._active or not extra.take(run, is_public=is_public):
+                self._active += len(run)
+                kept += run
+        return kept
 
     def _end_round(self, demand: Demand, cores: float, nursery: trio.Nursery) -> None:
         self._active = self._connections.active()

@@ -7,7 +7,6 @@ connection that has stalled longest is closed first. `api.admission.places` limi
 """
 
 import os
-import socket
 import ssl
 import time
 from collections import Counter
@@ -21,6 +20,7 @@ from hypercorn.typing import HTTPScope
 from api.http.conditions import http_date
 from api.http.messages import Response
 from api.server.http1 import final_response, outline
+from api.server.sockets import Arrival
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_share
 from cluster.idle import tick
@@ -163,8 +163,8 @@ class Connections:
         # The rest is for `api.extras`.
         self.checked = trio.lowlevel.ParkingLot()
         """Wakes its tasks after each check of several connections."""
-        self.pass_on: Callable[[socket.socket, bool], bool] | None = None
-        """Gets each new connection, and whether it came to the public port. True: another process serves it."""
+        self.pass_on: Callable[[list[Arrival], bool], list[Arrival]] | None = None
+        """Gets new connections, and whether they came to the public port. Returns the connections to serve here."""
         self.surplus: float = 0
         """So many connections close after their next response."""
         self.waiting: Callable[[], int] = self.stalls.__len__

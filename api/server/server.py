@@ -79,11 +79,11 @@ async def serve(
             await handle(stream)
 
     def take_arrivals(listener: Listener, most: int) -> None:
-        for client, tls in listener.arrivals(most):
-            if connections.pass_on is not None and connections.pass_on(client, listener not in listeners):
-                client.close()
-            else:
-                requests.start_soon(accepted, client, tls, name="connection")
+        arrivals = listener.arrivals(most)
+        if connections.pass_on is not None:
+            arrivals = connections.pass_on(arrivals, listener not in listeners)
+        for client, tls in arrivals:
+            requests.start_soon(accepted, client, tls, name="connection")
 
     async def accept(listener: Listener) -> None:
         try:

@@ -3,7 +3,6 @@
 import errno
 import socket
 import ssl
-from collections.abc import Iterator
 
 import trio
 
@@ -53,20 +52,16 @@ class Listener:
         bound.setblocking(False)
         self.socket, self.tls = bound, tls
 
-    def accept_nowait(self) -> Arrival:
-        """The next connection. Raises BlockingIOError, OSError."""
-        return self.socket.accept()[0], self.tls
-
-    def arrivals(self, most: int) -> Iterator[Arrival]:
-        """The connections that wait. Raises OSError if the process lacks file descriptors or memory."""
-        for _ in range(most):
-            try:
-                yield self.accept_nowait()
-            except BlockingIOError:
-                return
-            except OSError as error:  # all other errors concern one connection (accept(2))
-                if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
-                    raise
+    def arrivals(self, most: int) -> list[Arrival]:
+        """The connections that wait. Raises OSError if the process lacks the descriptor or the memory for the first."""
+        found: list[Arrival] = []
+        try:
+            while len(found) < most:
+                found.append((self.socket.accept()[0], self.tls))
+        except OSError as error:  # with any other error, no connection waits or one has failed (accept(2))
+            if not found and error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS):
+                raise
+        return found
 
     def close(self) -> None:
         """Close the socket, which resets the connections that wait."""
