@@ -76,7 +76,7 @@ def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
     return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
 
 
-def _library() -> ctypes.CDLL:
+def _library() -> "ctypes.CDLL":
     if (library := load_isal()) is None:
         raise Unavailable("CoderBroken", "neither pyeclib nor the system has the library ISA-L")
     return library
