@@ -45,6 +45,8 @@ type State = Literal["follower", "candidate", "leader"]
 
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
+_RECENT = 8  # appends
+
 HUNG_S = 10.0
 """A disk hangs if one sync takes longer. Its member falls silent then, so that the others go on without it (chosen)."""
 
@@ -169,13 +171,15 @@ class Core:
 
     def can_wait(self, slot: int, message: Message) -> bool:
         """Whether a message needs no step of its own: it only acknowledges entries that other members have committed
-        already. Raft takes the wait for a delay of the network, and the next heartbeat ends it."""
+        already, or the heartbeat of an idle leader. Raft takes the wait for a delay of the network, and the next
+        heartbeat ends it. After recent reads a heartbeat's response does not wait, because reads use its round trip."""
         member = self._member
         return (
             type(message) is AppendResponse
             and message.accepted
             and (peer := member.peers.get(slot)) is not None
-            and peer.match < message.index <= member.commit
+            and message.index <= member.commit
+            and (peer.match < message.index or (member.is_idle and message.sequence > self._reads.after + _RECENT))
             and peer.next > self._log.last_index
             and message.term == member.term
             and self._reads.open is None

@@ -93,9 +93,9 @@ class _HostAddress:
 
     async def wait_changed(self) -> None:
         """Return when a command has recorded another address, or the lost one is back."""
-        pause_s = _RECHECK_S if is_open_to_hosts(self._whole) else LOOK_S  # it may be opened while it runs
+        pause_s = LOOK_S / 2 if is_open_to_hosts(self._whole) else LOOK_S  # it may be opened while it runs
         while pending_change(self._whole) in (None, self._change):
-            await trio.sleep(pause_s)
+            await trio.sleep(_RECHECK_S if self.left_out else pause_s)
             if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
                 return
 
