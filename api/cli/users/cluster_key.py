@@ -134,9 +134,9 @@ def rotate(directory: str | None) -> None:
 
 @cluster_key.command("remove")
 @dir_option("the cluster")
-@click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
+@click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them at once.")
 def remove(directory: str | None, end_sessions: bool) -> None:
-    """Remove the former keys from all hosts, once nothing needs them."""
+    """Remove the former keys from all hosts, 36 hours after a rotation. Longer sessions end with them."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
