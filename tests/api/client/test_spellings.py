@@ -35,7 +35,7 @@ def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_delete
     spellings.claim(tmp_path / COMPOSED)
     (tmp_path / COMPOSED).hardlink_to(tmp_path / DECOMPOSED)
     (tmp_path / COMPOSED.upper()).touch()
-    _delete_files(tmp_path, [tmp_path / COMPOSED], Options(checksum=False, delete=True, dry_run=False), Result())
+    _delete_files(tmp_path, [tmp_path / COMPOSED], Options(checksum=False, delete=True, plan=False), Result())
     assert {*os.listdir(tmp_path)} == {COMPOSED, DECOMPOSED}
 
 
