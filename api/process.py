@@ -149,6 +149,8 @@ async def run_api(
         begin_shutdown(stopping, config.timings.shutdown_s)
 
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
+    scheme = "http" if tls is None else "https"  # a stop during the start closes the ports, so they are read first
+    object_url, operator_url = (f"{scheme}://{address_of(port)}" for port in (ports.object, ports.operator))
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await services.start(apps.key_updates.run, apps.nodes.workers)
@@ -165,13 +167,7 @@ async def run_api(
             await serving.start(
                 with_public, "hypercorn", apps.operator, [Listener(ports.operator, tls)], apps.operator_connections
             )
-            scheme = "http" if tls is None else "https"
-            _log.info(
-                "ready",
-                object=f"{scheme}://{address_of(ports.object)}",
-                operator=f"{scheme}://{address_of(ports.operator)}",
-                pid=os.getpid(),
-            )
+            _log.info("ready", object=object_url, operator=operator_url, pid=os.getpid())
             notify_ready()
             services.start_soon(_note_healthy, apps)
             services.start_soon(restart)
