@@ -10,7 +10,7 @@
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -313,9 +313,11 @@ class MirrorKeeper:
             for one in self._drives.values()
         ]
         chosen = choose(self._slot, self._local_slots, places, "" if mirror is None else str(mirror.drive.folder))
-        if mirror is None and any(map(self._may_continue, candidates)):
+        drive = None if chosen is None else self._drives[Path(chosen)]
+        is_too_early = drive is not None and self._newer.is_unread(drive.name)
+        if is_too_early or (mirror is None and any(map(self._may_continue, candidates))):
             self._wake_drives()
-        elif chosen is not None and (drive := self._drives[Path(chosen)]) is not kept:
+        elif drive is not None and drive is not kept:
             folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
             self._job = _Job(drive, folder, trio.CancelScope())
             self._nursery.start_soon(self._build, self._job, reason or "moved")
@@ -487,11 +489,10 @@ class MirrorKeeper:
             if mirror is self._current and mirror and mirror.drive is drive and mirror.folder not in folders:
                 self._lose(mirror, OSError(f"{mirror.folder.path} is gone" if drive.facts else drive.problem))
             try:
-                for folder in folders:
-                    if drive.works and self._is_interrupted(folder):
-                        await self._maybe_continue(drive, folder)
+                for fitting in await self._compare_all(drive, folders):
+                    await self._maybe_continue(fitting)
                 self._unread.discard(drive)
-                await self._note_newer(drive)
+                await self._store_verdict(drive)
                 for folder in folders:
                     if drive.works and self._is_stale(folder):
                         await drive.call(folder.remove, extra_s=REMOVAL_S)
@@ -506,12 +507,20 @@ class MirrorKeeper:
                 await changed.wait()
         self._unread.discard(self._drives.pop(drive.folder))
 
-    async def _note_newer(self, drive: Drive) -> None:
-        before, cluster_id = self._newer.ahead, self._config.cluster_id
+    async def _compare_all(self, drive: Drive, folders: Sequence[MirrorFolder]) -> list[Writer]:
+        """Compare a drive's interrupted mirrors with the journal. Returns the mirrors that may be continued."""
+        found = [await self._compare(drive, one) for one in folders if drive.works and self._is_interrupted(one)]
+        before = self._newer.ahead
         if drive.works:
             self._newer.note_read(drive.name, [one.path for one in drive.folders if one in self._ahead])
+            if self._newer.is_unread(drive.name):
+                await self._newer.save()
         if self._newer.ahead != before:
             self._wake_drives()
+        return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
+
+    async def _store_verdict(self, drive: Drive) -> None:
+        cluster_id = self._config.cluster_id
         if not self._unread:
             await self._newer.save()
         if drive.works and self._marked.get(drive) != (wanted := (bool(self._newer.ahead), self._local_slots)):
@@ -521,7 +530,7 @@ class MirrorKeeper:
                 await drive.call(clear_marks, drive.folder, cluster_id, self._local_slots - {self._slot})
             self._marked[drive] = wanted
 
-    async def _maybe_continue(self, drive: Drive, folder: MirrorFolder) -> None:
+    async def _compare(self, drive: Drive, folder: MirrorFolder) -> Writer | None:
         try:
             mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
         except (Corrupt, Refused, OSError):
@@ -539,8 +548,14 @@ class MirrorKeeper:
             await mirror.note(is_ahead=True)
         elif self._journal.term_at(index) != term:
             self._useless.add(folder)
-        elif self._current is None and self._is_allowed(drive) and self._disk_state(drive) != "removed":
-            if is_earlier and not self._is_shared(drive):
+        else:
+            return mirror
+        return None
+
+    async def _maybe_continue(self, mirror: Writer) -> None:
+        drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index
+        if self._current is None and self._is_allowed(drive) and self._disk_state(drive) != "removed":
+            if self._is_earlier(folder, mirror.header.incarnation) and not self._is_shared(drive):
                 self._newer.note_continued()
             await mirror.cut_torn_end()
             self._written.add(folder.random)

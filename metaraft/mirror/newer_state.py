@@ -7,6 +7,7 @@ To the older state, the chunks of later objects are orphans. So nothing is freed
 * but for a drive that cannot be read, only `AWAITED_S` long.
 
 The journal grows meanwhile. So a file keeps, for each unread drive, where the journal ended when the drive was missed.
+No mirror is written to a drive until that note is gone, because the next start would take the new entries for lost.
 """
 
 import time
@@ -37,6 +38,10 @@ class _Doubt(msgspec.Struct, frozen=True):
     ahead: tuple[str, ...] = ()
 
 
+def _unread_in(doubts: dict[str, _Doubt]) -> set[str]:
+    return {name for name, one in doubts.items() if one.index is not None}
+
+
 class NewerState:
     """What the member in `folder` knows about its drives, by the names of their disks."""
 
@@ -47,6 +52,7 @@ class NewerState:
         with suppress(OSError, *UNDECODABLE):
             self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, _Doubt])
         self._doubts = dict(self._saved)
+        self._unread_in_file = _unread_in(self._saved)  # a write that failed or hangs counts too
         self._missed_now: set[str] = set()
         self._threads = trio.CapacityLimiter(1)
 
@@ -70,6 +76,10 @@ class NewerState:
         """All other disks were removed."""
         self._doubts = {name: one for name, one in self._doubts.items() if name in disks}
 
+    def is_unread(self, disk: str) -> bool:
+        """Whether the drive is unread, or the file may still say so."""
+        return disk in self._unread_in_file or disk in _unread_in(self._doubts)
+
     def is_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
         """Whether a mirror that an earlier process has written has entries that the member has lost."""
         doubt = self._doubts.get(disk, _Doubt())
@@ -89,7 +99,9 @@ class NewerState:
 
     async def save(self) -> None:
         """Store what has changed. The next call repeats a failed attempt. Without doubts there is no file."""
-        if self._doubts != self._saved:
+        unread = _unread_in(self._doubts)
+        if self._doubts != self._saved or unread != self._unread_in_file:
+            self._unread_in_file |= unread
             with trio.move_on_after(_SAVE_S), suppress(OSError):
                 await trio.to_thread.run_sync(self._write, abandon_on_cancel=True, limiter=self._threads)
 
@@ -99,4 +111,4 @@ class NewerState:
         else:
             self._file.unlink(missing_ok=True)
             sync_directory(self._file.parent)
-        self._saved = doubts
+        self._saved, self._unread_in_file = doubts, _unread_in(doubts)

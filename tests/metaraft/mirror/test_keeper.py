@@ -20,7 +20,7 @@ from cluster.local.setup import unpack_setup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import verify
 from metaraft.journal.records import HEADER_BYTES
-from metaraft.mirror import drive, keeper, verification
+from metaraft.mirror import drive, keeper, newer_state, verification
 from metaraft.mirror.reader import find_mirrors
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
 from metaraft.protocol.commands.named_keys import RemoveNamedKey
@@ -401,3 +401,24 @@ async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(t
                 await host.change()
             await host.members.stop(1)
         assert replayed(mirror) == rows
+
+
+@pytest.mark.parametrize("has_mirror", [True, False])
+async def test_a_member_that_ends_while_it_notes_a_late_drive_does_not_seem_set_back(has_mirror, monkeypatch):
+    async with host_with(1) as host:
+        mirror, attempts = await host.mirrored(), []
+        await host.members.stop(1)
+        if not has_mirror:
+            shutil.rmtree(mirror.folder)
+        away = host.disk(1).rename(host.disk(9))
+        await host.members.start(1)
+        await until((host.config.path("meta-1") / newer_state.FILE).exists)
+        await host.change()
+        with monkeypatch.context() as patch:
+            patch.setattr(newer_state.NewerState, "_write", lambda state: attempts.append(state.awaited))
+            away.rename(host.disk(1))
+            await until(lambda: attempts.count(()) > 20)
+            await host.members.stop(1)
+        await host.members.start(1)
+        assert (await host.status(lambda one: one.state == "current")).ahead == ()
+        await host.mirrored()
