@@ -276,6 +276,18 @@ def sync_file(file: IO[bytes] | int) -> None:
     os.fsync(file)
 
 
+def sync_and_uncache(file: Path) -> None:
+    """Let later reads return only what a power cut leaves of a file, even if this raises OSError.
+
+    A killed writer has left its last write in the page cache, and a failed sync has left pages that the drive lacks.
+    """
+    with file.open("rb") as opened:
+        try:
+            os.fsync(opened.fileno())
+        finally:
+            Disk().drop_cache(opened.fileno())
+
+
 def sync_directory(directory: Path) -> None:
     """Make the names in a folder durable."""
     if sys.platform == "win32":  # it cannot open a folder

@@ -19,12 +19,13 @@ Source: Ongaro, 'Consensus: Bridging Theory and Practice', 3.8 and 5.1; 'Can App
 import errno
 import threading
 from bisect import bisect_right
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn, Self
 
 import msgspec
 
-from cluster.disk import Disk, ReadingDisk, write_all
+from cluster.disk import Disk, ReadingDisk, sync_and_uncache, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from cluster.memory import memory_budget
@@ -47,6 +48,7 @@ from metaraft.journal.segments import (
     recover,
     replay_all,
     seal,
+    segment_path,
     sequences,
     verify_sealed,
     vote_field,
@@ -137,8 +139,11 @@ class Journal:
 
     @classmethod
     def open_read_only(cls, directory: Path, *, cluster_id: str, slot: int, limits: Limits) -> Self:
-        """Skim the journal without a write and without its lock; it must not be changed. Raises as `open`; OSError."""
+        """Skim what the drive has, without the lock; the journal must not be changed. Raises as `open`; OSError."""
         disk = ReadingDisk()
+        for newest in sequences(disk, directory)[-1:]:
+            with suppress(OSError):
+                sync_and_uncache(segment_path(directory, newest))
         owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
         found = replay_all(disk, directory, owner, skim=True)
         return cls(disk, directory, owner, limits, found, disk.open(directory))

@@ -14,7 +14,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from cluster.disk import Disk, sync_directory, sync_file, write_file
+from cluster.disk import sync_and_uncache, sync_directory, sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.mirror_folders import MirrorFolder
@@ -99,9 +99,7 @@ def read_stored(folder: MirrorFolder) -> Stored:
     if notes.damage:
         raise Corrupt("MirrorDamaged", notes.damage)
     path, offset = Mirror.of(folder).log_place()
-    with path.open("rb") as file:
-        sync_file(file)  # a killed member has left its last write in the cache
-        Disk().drop_cache(file.fileno())  # a failed sync has left pages there that the drive lacks
+    sync_and_uncache(path)
     header, last = Mirror.of(folder).end()
     return Stored(header, End(last.end, last.index, last.term), notes, read_manifest(folder.path / BASE).size, offset)
 

@@ -4,14 +4,14 @@
 * If a majority of the voters is read-only, nothing can be committed. The most up-to-date log of that majority has every
   committed entry, as in an election. Its member answers the reads, and refuses all commands with the cause.
 * Before it answers a read, that member asks the others again. So it misses no write after their drives have returned.
-* It executes in memory the entries that its database lacks, except those that are known not to be in a majority of the
-  logs. A write whose client got no response may thus be visible, and yet be lost when writes return.
+* It executes in memory the entries that its database lacks, as far as a majority of the drives has them. Later entries
+  were never acknowledged, and may be lost. If a log that it does not know could move that end, it answers no read.
 """
 
 import math
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -54,7 +54,9 @@ ASK_S = 1.0
 """Interval in which the other members are asked while no read arrives, and the timeout for each."""
 
 
-def readable_index(own: MemberStatus, others: Iterable[MemberStatus], membership: Membership) -> int | None:
+def readable_index(
+    own: MemberStatus, others: Iterable[MemberStatus], membership: Membership, term_at: Callable[[int], int | None]
+) -> int | None:
     """The entry up to which a read-only member answers reads, or None if it must answer none."""
     ends = {
         one.slot: one.log_end
@@ -65,9 +67,10 @@ def readable_index(own: MemberStatus, others: Iterable[MemberStatus], membership
     if len(fixed) < membership.majority or fixed.get(own.slot) != max(fixed.values()):
         return None
     last = ends[own.slot].index
-    lengths = sorted((ends[slot].index if slot in ends else last for slot in membership.counted), reverse=True)
-    reached = min(last, lengths[membership.majority - 1])
-    return reached if reached >= membership.index else last  # earlier entries may have had another majority
+    possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.counted}
+    certain = [index if slot in ends and term_at(index) == ends[slot].term else 0 for slot, index in possible.items()]
+    least, most = (sorted(indexes)[-membership.majority] for indexes in (certain, possible.values()))
+    return least if least == most >= membership.index else None  # earlier entries may have had another majority
 
 
 def refusal_for(folder: Path, cause: OSError) -> Unavailable:
@@ -165,7 +168,8 @@ class ReadOnlyMember:
         reads, rows = self._reads, self._rows
         reads.round_started(0)
         others = await self._ask_others()
-        index = readable_index(self._status(), others, self.membership) if self._is_whole else None
+        term_at = self._journal.term_at
+        index = readable_index(self._status(), others, self.membership, term_at) if self._is_whole else None
         self._term = max([self._term, *(one.term for one in others)])
         if index is None:
             self._leader = next((one.slot for one in others if one.role == "leader"), None)

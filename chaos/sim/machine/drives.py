@@ -4,8 +4,8 @@ The guarantees are the same as in `chaos.crash.file_model`:
 * Bytes and size of a file are durable after its sync. Until then each sector may keep its former bytes.
 * A name is durable after the sync of its folder. Until then each change of a name may be lost, unless a change that is
   kept builds on it. A rename is atomic.
-* After a failed sync the bytes stay readable, but no later sync makes them durable, unless their page is written
-  again. Linux behaves so ('Can Applications Recover from fsync Failures?', ATC 2020).
+* After a failed sync the bytes stay readable while they are cached, but no later sync makes them durable, unless their
+  page is written again. Linux behaves so ('Can Applications Recover from fsync Failures?', ATC 2020).
 
 A power cut changes the files in place, so they keep their inodes. A removed file moves to an attic for that reason.
 """
@@ -60,6 +60,15 @@ class Inode:
     def touch(self) -> None:
         with suppress(OSError):  # a symbolic link
             posix.utime(self.fd, (wall_time(), wall_time()))
+
+    def drop_cache(self) -> None:
+        """Let the pages whose sync has failed show what the drive has."""
+        modified = posix.fstat(self.fd)
+        for page, before in self.failed.items():
+            start = page * PAGE_BYTES
+            posix.pwrite(self.fd, before.ljust(PAGE_BYTES, b"\0")[: max(0, modified.st_size - start)], start)
+        posix.utime(self.fd, (modified.st_mtime, modified.st_mtime))
+        self.failed = {}
 
     def make_durable(self) -> None:
         self.dirty, self.durable_size = {}, self.size

@@ -20,7 +20,7 @@ from typing import Any
 from chaos.crash.file_model import PAGE_BYTES
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive, Inode
 from chaos.sim.machine.network import NETWORK, os_error
-from chaos.sim.machine.scheduler import WORLD, ignore, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, replace, wall_time
 
 USER = 1000
 """The owner of all files and processes."""
@@ -196,6 +196,11 @@ def _sync(file: Any) -> None:
         inode.drive.sync(inode)
 
 
+def _advise(fd: int, _offset: int, length: int, advice: int) -> None:
+    if advice == os.POSIX_FADV_DONTNEED and not length and (inode := _inodes.get(fd)) and inode.failed:
+        inode.drop_cache()
+
+
 def sync_drive(path: Any) -> None:
     """syncfs(2)."""
     if (drive := drive_of(path)) is not None:
@@ -339,7 +344,7 @@ def _utime(path: Any, times: Any = None, **named: Any) -> None:
 def install() -> None:
     replace(os, open=_open, close=_close, dup=lambda fd: pass_on(fd)(), statvfs=_statvfs, utime=_utime)
     replace(os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync)
-    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=ignore)
+    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=_advise)
     replace(os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path)))
     replace(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
     replace(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)

@@ -72,7 +72,11 @@ def test_a_preview_does_not_deny_a_row_whose_key_is_damaged(tmp_path):
     [
         pytest.param({}, None, id="alone"),
         pytest.param({1: LogEnd("i", 2, 9), 3: LogEnd("i", 2, 9)}, None, id="the others can write"),
-        pytest.param({3: LogEnd("i", 2, 7, True)}, 9, id="the absent one may have the tail"),
+        pytest.param({3: LogEnd("i", 2, 9, True)}, 9, id="the absent one does not matter"),
+        pytest.param({3: LogEnd("i", 2, 7, True)}, None, id="the absent one may have the tail, or not"),
+        pytest.param({3: LogEnd("i", 2, 7, True), 1: LogEnd("i", 1, 9)}, None, id="a log with another tail"),
+        pytest.param({3: LogEnd("i", 2, 7, True), 1: LogEnd("i", 1, 3)}, 7, id="a log that is far behind"),
+        pytest.param({3: LogEnd("i", 2, 7, True), 1: LogEnd("i", 2, 12)}, 9, id="a writable log is longer"),
         pytest.param({3: LogEnd("i", 2, 7, True), 1: LogEnd("i", 2, 8)}, 8, id="no majority has the tail"),
         pytest.param({3: LogEnd("i", 2, 10, True)}, None, id="another log is longer"),
         pytest.param({3: LogEnd("i", 3, 8, True)}, None, id="another log is newer"),
@@ -83,7 +87,8 @@ def test_a_preview_does_not_deny_a_row_whose_key_is_damaged(tmp_path):
 def test_only_the_newest_log_of_a_read_only_majority_is_read(others, expected):
     ends = {2: LogEnd("i", 2, 9, True)} | others
     own, *statuses = (MemberStatus(slot, "", "follower", log_end=end) for slot, end in ends.items())
-    assert readable_index(own, statuses, Membership(dict.fromkeys((1, 2, 3), SlotAssignment("i")))) == expected
+    membership = Membership(dict.fromkeys((1, 2, 3), SlotAssignment("i")))
+    assert readable_index(own, statuses, membership, dict.fromkeys(range(5, 10), 2).get) == expected
 
 
 async def test_a_read_only_member_serves_what_only_its_journal_has():
