@@ -1,7 +1,7 @@
 """The server of the pytest plugin. For each line on standard input, it replaces its store by an empty one.
 
 All roles run in this process, and each store has a new folder. So nothing outlives a test, not even a locked object.
-Only the ports and the root key stay.
+Only the ports and the root key stay. The next store starts while a test runs, and then waits for the ports.
 """
 
 import gc
@@ -13,7 +13,8 @@ import secrets
 import shutil
 import signal
 import tempfile
-from contextlib import closing
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
 from functools import cache, partial
 from itertools import count
 from pathlib import Path
@@ -76,9 +77,7 @@ def main(*, like_minio: bool) -> None:
     gc.enable()
     is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40  # the sockets lie below it
     with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
-        for number in count():
-            if not trio.run(_run_store, _config(f"{parent}/{number}", like_minio=like_minio), key, ports):
-                return
+        trio.run(_run_stores, (_config(f"{parent}/{number}", like_minio=like_minio) for number in count()), key, ports)
 
 
 def _make_stores_cheap() -> None:
@@ -143,8 +142,31 @@ class _NoWait(random.Random):
         return 0.0
 
 
-async def _run_store(config: Config, key: identity.Credentials, ports: Ports) -> bool:
-    """Serve a new store until the next line of input. Returns False at the end of the input."""
+async def _run_stores(configs: Iterator[Config], key: identity.Credentials, ports: Ports) -> None:
+    """Serve one store after the other, until the end of the input."""
+    turn = trio.Lock()
+
+    async def run_next() -> None:
+        async with _new_store(config := next(configs), key) as (services, apps):
+            await turn.acquire()
+            await _open_ports(services, apps, ports)
+            services.start_soon(_run_steward, config)
+            _announce(key, ports)
+            stores.start_soon(run_next)
+            while (goes_on := await _wait_for_line()) and not _was_used(apps):
+                _announce(key, ports)
+        if not goes_on:
+            stores.cancel_scope.cancel()
+        turn.release()
+        await trio.to_thread.run_sync(partial(shutil.rmtree, config.base, ignore_errors=True))
+
+    async with trio.open_nursery() as stores:
+        stores.start_soon(run_next)
+
+
+@asynccontextmanager
+async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator[tuple[trio.Nursery, Apps]]:
+    """An empty store that takes writes, and the nursery of its services. It has no ports yet."""
     (node,), (disk,) = config.member, config.chunkd
     me, key_file = partial(identity.NodeIdentity, config.cluster_id), config.path(config.identity.cluster_key)
     config.path(config.run).mkdir(mode=0o700, parents=True)
@@ -162,27 +184,25 @@ async def _run_store(config: Config, key: identity.Credentials, ports: Ports) ->
             await nursery.start(ChunkServer(chunks, disk, config, me(disk.name)).run)
             await start_services(nursery, apps, config, me("api-1"))
             await _wait_until_empty(apps, config)
-            await _open_ports(nursery, apps, ports)
-            nursery.start_soon(_run_steward, config)
-            goes_on = await _announce(apps, key, ports, Path(config.base))
+            yield nursery, apps
             nursery.cancel_scope.cancel()
-    return goes_on
 
 
-async def _announce(apps: Apps, key: identity.Credentials, ports: Ports, folder: Path) -> bool:
-    """Print the URLs and keys, and repeat them for each line of input while the store is unused."""
+def _announce(key: identity.Credentials, ports: Ports) -> None:
+    signal.alarm(0)
     urls = [f"http://{address_of(one)}" for one in (ports.object, ports.operator)]
-    while True:
-        signal.alarm(0)
-        os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
-        for former in {*folder.parent.iterdir()} - {folder}:  # no test waits for this
-            await trio.to_thread.run_sync(partial(shutil.rmtree, former, ignore_errors=True))
-        await trio.lowlevel.wait_readable(0)
-        signal.alarm(_START_S)
-        if os.read(0, 1) != b"\n":
-            return False
-        if apps.counters.requests or apps.connections.open or apps.operator_connections.open:
-            return True
+    os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
+
+
+async def _wait_for_line() -> bool:
+    """Returns False at the end of the input."""
+    await trio.lowlevel.wait_readable(0)
+    signal.alarm(_START_S)
+    return os.read(0, 1) == b"\n"
+
+
+def _was_used(apps: Apps) -> bool:
+    return bool(apps.counters.requests or apps.connections.open or apps.operator_connections.open)
 
 
 async def _wait_until_empty(apps: Apps, config: Config) -> None:
