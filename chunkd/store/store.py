@@ -205,6 +205,11 @@ class Store:
     def _load_steps(self) -> Generator[None]:
         yield from self.packs.load()
         yield from self._files.load()
+        for name in [*self._quarantined]:  # a power cut may have undone its removal after a repair
+            with self._locks.hold(name):
+                if self.have([name])[0]:
+                    self._clear_fault(name)
+            yield
         yield from self.capacity.measure()
 
     @property

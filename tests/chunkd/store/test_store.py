@@ -108,6 +108,23 @@ def test_a_reported_corrupt_replica_is_quarantined_and_its_valid_blocks_stay_rea
     store.close()
 
 
+@pytest.mark.parametrize("packs", [False, True])
+def test_a_repaired_replica_is_not_bad_again_if_its_file_in_quarantine_returns(tmp_path: Path, packs: bool) -> None:
+    store = open_disk(tmp_path)
+    name = put(store, data := random_bytes(1000))
+    corrupt(file_of(tmp_path, name), "header")
+    assert store.report(name) == "bad"
+    (file,) = tmp_path.glob("disk/quarantine/*")
+    damaged = file.read_bytes()
+    store.packs.is_enabled = packs
+    put(store, data)
+    store.close()
+    file.write_bytes(damaged)
+    store = open_disk(tmp_path)
+    assert (store.quarantined(), file.exists(), read(store, name)) == ([], False, data)
+    store.close()
+
+
 def test_a_report_of_a_valid_or_missing_replica_changes_nothing(tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     name = put(store, b"good")
