@@ -121,6 +121,7 @@ class _Extra:
             with trio.move_on_after(_DISKS_S):
                 await nodes.wait_answered()
             services.cancel_scope.deadline = math.inf
+            nodes.traced.unpark_all()  # a trace may be running, and the first status came before any relay was usable
             services.start_soon(allow_idling, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
             services.start_soon(apps.limit_requests)

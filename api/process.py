@@ -224,7 +224,8 @@ async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: 
         await nursery.start(service.run)
     for task in (apps.reader.notes, apps.audit, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
-    nursery.start_soon(Recorder(apps.nodes, (apps.object.port, apps.operator.port)).run)
+    recorder = Recorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))
+    nursery.start_soon(recorder.run)
     nursery.start_soon(apps.rates.run, Topic(apps.nodes, "rates", BURST_S).exchange)
     step, log = partial(_make_default_bucket, apps, config), partial(_log.info, "default_bucket_not_made")
     worker = Worker("default_bucket", step, config.timings.reconnect_s, log=log)

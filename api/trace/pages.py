@@ -2,7 +2,7 @@
 
 import re
 import secrets
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping
 
 import msgspec
@@ -52,7 +52,9 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
     await exchange(nodes, announcement)
     until, expected = trio.current_time() + (SILENT_S if boot else START_S), {*own_apis, *nodes.known_apis()}
     requests: list[TracedRequest] = []
-    heard, dropped, gap = set[str](), Counter[str](), False
+    dropped, gap = Counter[str](), False
+    extras: dict[str, int] = {}  # by node, as its first process has reported
+    heard_extras = defaultdict[str, set[int]](set)
     while True:
         page = await exchange(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
         boot, after, gap = page.boot, page.last, gap or page.has_gap
@@ -60,7 +62,11 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
             batch = msgspec.msgpack.decode(message.body, type=Batch)
             requests += batch.requests
             dropped[message.sender] += batch.dropped
-            heard.add(message.sender)
+            if batch.extra_pid:
+                heard_extras[message.sender].add(batch.extra_pid)
+            else:
+                extras[message.sender] = batch.extras
+        heard = {name for name, count in extras.items() if len(heard_extras[name]) >= count}
         if len(requests) >= PAGE_MAX or (not page.more and (heard >= expected or trio.current_time() >= until)):
             break
         await trio.sleep(0 if page.more else REPORT_S)

@@ -1,7 +1,8 @@
 """Sends the requests of this process to those who watch them. Without a reader it only waits for an event."""
 
+import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -35,10 +36,11 @@ async def read_watches(nodes: Nodes) -> set[Watch]:
 
 
 class Recorder:
-    """Observes the ports of this process while somebody watches."""
+    """Observes the ports of this process while somebody watches. `extras` counts its extra processes."""
 
-    def __init__(self, nodes: Nodes, ports: Sequence[ObjectPort]) -> None:
+    def __init__(self, nodes: Nodes, ports: Sequence[ObjectPort], extras: Callable[[], int]) -> None:
         self._nodes = nodes
+        self._extras = extras
         self._ports = ports
         self._batches: dict[Watch, Batch] = {}
 
@@ -63,6 +65,7 @@ class Recorder:
                 return
             for watch in seen_at:
                 batch, self._batches[watch] = self._batches[watch], Batch()
+                batch.extra_pid, batch.extras = os.getpid() if self._nodes.is_extra else 0, self._extras()
                 try:
                     await exchange(self._nodes, RelayRequest(watch.topic, msgspec.msgpack.encode(batch)))
                 except TrilithError:

@@ -58,7 +58,13 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Batch(msgspec.Struct, array_like=True):
-    """What one process reports to one reader. `dropped` counts the requests that it could not send."""
+    """What one process reports to one reader. `dropped` counts the requests that it could not send.
+
+    Extra processes (`api.extras`) report under the name of their node. Each sends its `extra_pid`, and the first
+    process sends the number of `extras`.
+    """
 
     requests: list[TracedRequest] = []
     dropped: int = 0
+    extra_pid: int = 0
+    extras: int = 0

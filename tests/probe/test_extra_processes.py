@@ -206,6 +206,22 @@ def test_status_metrics_and_audit_log_include_the_extra_processes(simulated):
 
 
 @pytest.mark.simulated
+def test_a_trace_has_the_requests_of_an_extra_process_from_its_first_page_on(simulated):
+    site = simulated
+
+    def page(query):
+        return json.loads(site.server._operator("GET", f"/trace?status=2xx{query}").body)
+
+    with site.busy():
+        connection, first = site.connection_to_extra(), page("")
+        call(connection, "PUT", "traced", b"")
+        second = page(f"&cursor={first['cursor']}")
+        found = second["requests"] + page(f"&cursor={second['cursor']}")["requests"]
+    assert (first["processes"], first["unreachable"]) == (["api-1"], [])
+    assert "/buckets/files/objects/traced" in [one["path"] for one in found]
+
+
+@pytest.mark.simulated
 def test_a_long_upload_keeps_its_process(simulated):
     with simulated.busy():
         with open_upload(simulated.connection_to_extra()):

@@ -72,6 +72,20 @@ async def test_a_trace_names_what_it_lacks_and_outlasts_its_relay(monkeypatch):
         assert (page["processes"], page["gap"]) == (["api-1"], True)
 
 
+async def test_a_page_waits_for_the_extra_processes_of_a_node():
+    async with running_cluster(chunkds=1, reconnect_s=1.0) as cluster:
+        skip_idle_time()
+        cluster.apps.process.extras = [(0, 0)]
+        reader = Reader(cluster)
+        page = await reader.page()
+        assert (page["processes"], page["unreachable"]) == ([], ["api-1"])
+        extra = await start_api(cluster, "api-1")
+        extra.nodes.is_extra = True
+        await until(reader.page, lambda page: page["processes"] == ["api-1"])
+        await cluster.call("GET", "/buckets", app=extra.object)
+        assert await reader.paths(1) == ["/buckets"]
+
+
 async def test_refusals(monkeypatch):
     monkeypatch.setattr(pages, "READERS_MAX", 0)
     async with running_cluster(chunkds=1) as cluster:
