@@ -47,7 +47,7 @@ class Pollers:
         """Record a poll, and return the report for its response."""
         if is_last:
             self._stopped[peer.name] = peer
-        elif self._stopped.get(peer.name, peer) is not peer:
+        elif workers and self._stopped.get(peer.name, peer) is not peer:  # an extra process reports no workers
             del self._stopped[peer.name]
         if workers:
             self._workers[peer] = now, workers

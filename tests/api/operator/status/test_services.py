@@ -37,6 +37,15 @@ def test_a_daemon_forgets_a_process_that_hangs_with_an_open_connection(tmp_path:
     assert (late.heard, late.is_complete) == (("api-1",), True)
 
 
+def test_a_node_stays_stopped_in_order_while_its_extra_processes_complete_their_requests(tmp_path: Path) -> None:
+    config = make_config(tmp_path)
+    pollers = Pollers(config, config.chunkd[0])
+    first, extra, successor = (Peer("api-1", UnixAddress("")) for _ in range(3))
+    pollers.note_poll(first, 0, b"workers", is_last=True)
+    assert pollers.note_poll(extra, 1).stopped == ("api-1",)
+    assert pollers.note_poll(successor, 2, b"workers").stopped == ()
+
+
 async def test_stalled_restarts_are_not_ok() -> None:
     async with watched() as w:
         w.cluster.apps.nodes.workers.phase = "waiting"
