@@ -24,6 +24,8 @@ VECTORS = {
 }
 """For k and m: the data fragments one after another, and the parity fragments likewise, in hex."""
 
+_REPEATS = 67  # the library uses its vector instructions only for longer buffers
+
 _TABLE_BYTES = 32  # for each coefficient (erasure_code.h)
 
 
@@ -86,8 +88,8 @@ def _library() -> "ctypes.CDLL":
 def _check_library() -> None:
     """Encode and decode the fixed vectors."""
     for (k, m), (data, parity) in VECTORS.items():
-        whole, size = memoryview(data + bytes.fromhex(parity)), len(data) // k
-        fragments = [whole[start : start + size] for start in range(0, len(whole), size)]
+        whole, size = data + bytes.fromhex(parity), len(data) // k
+        fragments = [memoryview(whole[start : start + size] * _REPEATS) for start in range(0, len(whole), size)]
         if not (_restores(k, fragments, range(k, k + m)) and _restores(k, fragments, range(m))):
             raise Unavailable("CoderBroken", f"the installed ISA-L computes wrong fragments for {k}+{m}")
 

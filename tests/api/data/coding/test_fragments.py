@@ -98,6 +98,15 @@ def test_a_library_that_computes_other_bytes_is_not_used(monkeypatch):
         encoded(Coded(4, 2), b"data")
 
 
+def test_the_check_of_the_library_reaches_its_vector_instructions(monkeypatch):
+    """ISA-L has other code for buffers that are shorter than a register."""
+    multiply = reed_solomon._multiply
+    monkeypatch.setattr(reed_solomon, "_multiply", lambda *given: len(given[1][0]) < 64 and multiply(*given))
+    reed_solomon._check_library.cache_clear()
+    with pytest.raises(Unavailable, match="wrong fragments"):
+        encoded(Coded(4, 2), b"data")
+
+
 def test_all_fragments_of_zeros_differ_also_between_schemes():
     stripes = [encoded(scheme, bytes(size)) for scheme in SCHEMES[1:4] for size in (CHUNK_BYTES, CHUNK_BYTES // 2)]
     ids = [fragment.fragment_id for stripe in stripes for fragment in stripe]
