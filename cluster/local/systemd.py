@@ -54,7 +54,7 @@ LockPersonality=yes
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
 RestrictNamespaces=yes
 RestrictRealtime=yes
-RestrictSUIDSGID=yes
+# RestrictSUIDSGID=yes would refuse the call openat2, without which reads of cached files are slower.
 SystemCallArchitectures=native
 # The two calls tell whether the clock is synchronized. Without CAP_SYS_TIME they cannot set it.
 SystemCallFilter=@system-service adjtimex clock_adjtime
@@ -86,6 +86,7 @@ def _mount_unit(point: Path) -> str:
 def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
     """The unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
     text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))  # about a cluster
+    text = text.replace("SystemCallArchitectures=", "RestrictSUIDSGID=yes\nSystemCallArchitectures=")
     capabilities = _LOW_PORTS if low_port else ""
     return _filled(text, "edge", program, ("edge", "run", folder, *options), folder, user, capabilities)
 

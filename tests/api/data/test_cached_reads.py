@@ -1,5 +1,6 @@
 """Chunk files in the page cache of this host are read without their daemon, and are verified all the same."""
 
+import errno
 import os
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -128,5 +129,13 @@ def test_a_folder_is_offered_only_if_its_files_open_without_a_wait(tmp_path, mon
     if folder := offered_folder(tmp_path):  # unless the kernel is old
         with pytest.raises(BlockingIOError):
             Disk().open_nowait(folder + b"/never-looked-up")
-    monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=PermissionError))
-    assert offered_folder(tmp_path) == b""
+    for number in (errno.ENOSYS, errno.EPERM, errno.EINVAL):  # two sandboxes, and a kernel before 5.12
+        monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(number, "refused")))
+        assert offered_folder(tmp_path) == b""
+
+
+async def test_the_daemon_sends_all_if_a_sandbox_refuses_the_call_to_the_reader_alone(tmp_path, asked, monkeypatch):
+    async with stored(tmp_path) as (w, found, data):
+        monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(errno.ENOSYS, "refused")))
+        assert await w.fetch(found) == data
+        assert asked == [0]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.local.systemd import notify, unit
+from cluster.local.systemd import edge_unit, notify, unit
 
 
 @pytest.mark.parametrize("name", ["store", "two words", "50%", "a$HOME", "it's", 'a "quoted" \\ name'])
@@ -26,6 +26,12 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
     ours = [line for line in done.stderr.splitlines() if "trilith" in line]
     assert (done.returncode, ours) == (0, [])
     assert "\nOOMPolicy=continue\n" in file.read_text(), "one killed process must not stop the others"
+
+
+def test_only_the_unit_of_an_edge_forbids_the_call_that_opens_cached_files():
+    """RestrictSUIDSGID= cannot see the mode of openat2, and so refuses the whole call."""
+    units = unit("/bin/trilith", "/srv/a", "a"), edge_unit("/bin/trilith", "/srv/a", "a", (), low_port=False)
+    assert ["RestrictSUIDSGID=yes" in one.splitlines() for one in units] == [False, True]
 
 
 @pytest.mark.parametrize("abstract", [False, True])
