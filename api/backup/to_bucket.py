@@ -1,7 +1,7 @@
 """Brings objects of a run back into a running cluster, with the ids and dates of their versions.
 
 * A write always becomes the newest version of its key. So `plan_key` writes only what is newer than all that the key
-  has, and an interrupted command can be repeated.
+  has, and an interrupted command can be repeated. With `overwrite`, the saved current version is the one exception.
 * Each write is conditional on the current object, so the write of a client is never replaced unasked.
 """
 
@@ -40,8 +40,8 @@ from metaraft.rows.schema import setting_key
 
 
 class Plan(NamedTuple):
-    """The versions that a key gets, the oldest first. Then it gets the saved current version `again`, under a new id
-    and date, or loses the delete `markers` that hide that version."""
+    """The versions that a key gets, the oldest first. Without any, it may get the saved current version `again`, under
+    a new id and date, or lose the delete `markers` that hide that version."""
 
     writes: list[ListedVersion]
     again: bool
@@ -56,17 +56,16 @@ def plan_key(saved: list[ListedVersion], live: list[ListedVersion], *, overwrite
     rest = live[len(markers) :]
     is_on_top = bool(rest) and _identity(rest[0]) == _identity(current)
     writes = missing = [one for one in saved if _identity(one) not in there]
-    if not overwrite and rest:
-        top = rest[0]
-        if _identity(top) in known:
-            newer = takewhile(lambda one: _identity(one) != _identity(top), saved)
-        else:
-            newer = takewhile(lambda one: one.created_ms > top.created_ms, saved)
+    if rest:
+        after_ms = -1 if _identity(rest[0]) in known else rest[0].created_ms
+        newer = takewhile(lambda one: _identity(one) not in there and one.created_ms > after_ms, saved)
         null_ms = max((one.created_ms for one in rest if one.null), default=-1)
-        writes = [one for one in newer if _identity(one) not in there and (not one.null or one.created_ms > null_ms)]
+        writes = [one for one in newer if not one.null or one.created_ms > null_ms]
         if not is_on_top and writes[:1] != [current]:
-            return None
-    again = writes[0] != current if writes else not is_on_top
+            if not overwrite:
+                return None
+            writes = [current] if current in missing else []
+    again = not (writes or is_on_top)
     is_hidden = not (writes or again or current.delete_marker)
     return Plan(writes[::-1], again, markers if is_hidden else [], len(missing) - len(writes))
 
@@ -139,7 +138,7 @@ class _Keys:
         if (plan := plan_key(versions, live, overwrite=self.overwrite)) is None:
             return Taken("newer")
         writes = [(one, Original(id_of(one), one.created_ms, one.etag)) for one in plan.writes]
-        if plan.again and (writes or not self._is_current(current, live[0])):
+        if plan.again and not self._is_current(current, live[0]):
             writes.append((current, Original("", time.time_ns() // 1_000_000, current.etag)))
         newest: ListedVersion | ObjectDone | None = live[0] if live else None
         damage: Corrupt | Refused | None = None
@@ -150,7 +149,9 @@ class _Keys:
             except (Corrupt, Refused) as error:  # the later versions must come nevertheless
                 if error.code == "PreconditionFailed":
                     return Taken("newer")
-                damage = type(error)(error.code, f"version {id_of(listed)}: {error.message}")
+                is_left = listed == current and isinstance(newest, ObjectDone) and not newest.delete_marker
+                left = "; an earlier version is the current object" * is_left
+                damage = type(error)(error.code, f"version {id_of(listed)}: {error.message}{left}")
         if damage is not None:
             raise damage
         for marker in plan.markers:
@@ -175,6 +176,8 @@ class _Keys:
         """Whether the key's newest version is a copy of a saved version, as an earlier command has made it."""
         if (newest.etag, newest.delete_marker) != (listed.etag, listed.delete_marker):
             return False
+        if listed.delete_marker:
+            return True
         query = GetObject(self.bucket.name, listed.key, with_holders=False)
         live = self.cluster.call(self.cluster.admin.meta.read, query).version
         described = attrgetter("size", "content_type", "headers", "user_metadata", "tags")

@@ -145,6 +145,29 @@ async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(t
         await site.assert_readable("newer")
 
 
+@pytest.mark.slow
+async def test_no_former_version_goes_above_a_later_one_even_if_the_current_one_fails(tmp_path):
+    async with with_s3(tmp_path) as (site, s3):
+        await site.commit(SetVersioning("default", "enabled"))
+        await site.cluster.put("/objects/a", b"first")
+        first = (await blocking(history, s3, "default"))[0][1]
+        await site.put("a", "gone")
+        await site.delete("gone")
+        await site.add()
+        await blocking(lambda: s3.send("DELETE", "/default/a", b"", {"versionId": first}).body())
+        options, before = ("--into", "default", "--overwrite"), await blocking(history, s3, "default")
+        assert (await get(site, "default", *options))["left_out"] == 1
+        assert await blocking(history, s3, "default") == before
+        await site.put("gone")
+        assert [(await get(site, "default", *options))["versions"] for _ in range(2)] == [1, 0]
+        await site.cluster.put("/objects/a", b"edited")
+        for pack in site.files("packs"):
+            pack.unlink()
+        await get(site, "default/a", *options, code=8)
+        assert (await site.cluster.get("/objects/a")).body == b"edited"
+        assert "an earlier version is the current" in str(await get(site, "default/a", "--into", "new", code=8))
+
+
 @pytest.mark.exhaustive
 async def test_a_damaged_file_is_replaced_although_it_has_the_saved_date(tmp_path):
     async with with_s3(tmp_path) as (site, _):
@@ -184,7 +207,9 @@ def test_a_plan_ends_on_the_saved_version_and_hides_nothing_newer_unless_told(ki
         assert after[-1] == saved[-1] or (after[-1].delete_marker and saved[-1].delete_marker)
         assert all(one.delete_marker and one not in saved for one in plan.markers)
         assert sum(one not in after for one in saved) == plan.left_out
-        assert not (plan.left_out if overwrite else plan.again)
+        assert overwrite or not plan.again
+        kept = [one for one in live if one in saved or not one.delete_marker]
+        assert all(one == saved[-1] or all(one.revision > other.revision for other in kept) for one in plan.writes)
 
 
 async def test_no_key_writes_outside_the_folder_and_no_damaged_file_gets_its_name(tmp_path):
