@@ -206,3 +206,14 @@ class Extracted(msgspec.Struct):
     newer_keys: list[str] = []
     failures: list[Unextracted] = []
     notes: list[str] = []
+
+
+class LatestRestore(msgspec.Struct, frozen=True):
+    """The latest request to a host to bring objects back. It has no `request` if there was none. A restore that has
+    ended has an `outcome` or an `error`."""
+
+    request: BackupGet | None = None
+    began_ms: int = 0
+    running: bool = False
+    outcome: Extracted | None = None
+    error: str = ""

@@ -1,6 +1,6 @@
-"""`python -m api.backup.requested FOLDER ls|get`: answers one request of `api.operator.maintenance.backups`.
+"""`python -m api.backup.requested FOLDER ls|get REQUEST HOST`: answers one request of the operator port.
 
-The request comes on standard input. Standard output has the result, or an error and the exit code 1.
+The request is JSON, and HOST has made the last run. Standard output has the result, or an error and the exit code 1.
 """
 
 import sys
@@ -56,15 +56,18 @@ def _list(destination: Destination, request: BackupLs) -> BackupListing:
         return BackupListing(saved.run.name, runs, page, more=next(entries, None) is not None)
 
 
-def main(folder: str, verb: str) -> None:
+def main(folder: str, verb: str, text: str, host: str) -> None:
     quiet()
-    decode = partial(msgspec.json.decode, sys.stdin.buffer.read())
+    decode = partial(msgspec.json.decode, text)
     request = decode(type=BackupLs) if verb == "ls" else decode(type=BackupGet)
     try:
         sys.stdout.buffer.write(msgspec.json.encode(answer(load(Path(folder, FILE_NAME)), request)))
     except (TrilithError, OSError) as error:
-        failure = (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))
-        sys.stdout.buffer.write(msgspec.json.encode(failure))
+        code, message = (
+            (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))
+        )
+        message += f"; its last run was made on {host}, so use the console of that host" * (code == "BadDestination")
+        sys.stdout.buffer.write(msgspec.json.encode((code, message)))
         sys.exit(1)
 
 

@@ -21,6 +21,7 @@ STATUS: dict[str, int] = {
     "ClassExists": 409,
     "ClassInUse": 409,
     "QuotaExceeded": 403,
+    "RestoreRunning": 409,
     "CursorExpired": 410,
     "DeleteConflict": 409,
     "EdgeExists": 409,

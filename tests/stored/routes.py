@@ -214,6 +214,8 @@ _OPERATOR_API = [
     Step("DELETE /notifications/default", 200, '"rules":[]', query="?id=n"),
     Step("DELETE /targets/n", 204),
     Step("GET /backups/schedules", 200, '"schedules":[]'),
+    Step("GET /backups/get", 200, '"running":false'),
+    Step("DELETE /backups/get", 204),
     Step("POST /checks", 400, "$.repair", {"repair": 7}),  # a check needs a cluster of real processes
     Step("GET /checks", 200, '"running":false'),
     Step("DELETE /checks", 204),

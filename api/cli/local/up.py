@@ -238,16 +238,17 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
             folders.refresh()
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
-            _stop_requested_check(folders.base)
+            _stop_requested_work(folders.base)
     say("stopped")
 
 
-def _stop_requested_check(folder: Path) -> None:
-    """A check outlives its API process, and would keep the drive of a stopped host busy."""
-    if any((folder / RUN_NAME).glob("requested-check.*")):
-        from api.admin.requested_checks import stop_check  # slow to import
+def _stop_requested_work(folder: Path) -> None:
+    """A check or a restore outlives its API process, and would keep the drive of a stopped host busy."""
+    if any((folder / RUN_NAME).glob("requested-*")):
+        from api.admin.requested_work import KINDS, RequestedWork  # slow to import
 
-        stop_check(load(folder / FILE_NAME))
+        for kind in KINDS:
+            RequestedWork(load(folder / FILE_NAME), kind).stop()
 
 
 def _check_folder(folder: Path) -> None:

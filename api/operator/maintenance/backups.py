@@ -1,4 +1,7 @@
-"""Lists a backup or brings objects back, for a request. That gets a process of its own (`api.backup.requested`)."""
+"""Lists a backup or brings objects back, for a request. That gets a process of its own (`api.backup.requested`).
+
+Only recorded destinations are opened, so a caller cannot name other folders of the host.
+"""
 
 import sys
 
@@ -6,29 +9,78 @@ import msgspec
 import trio
 
 from api.admin.action import Admin
-from api.admin.schema import BackupGet, BackupListing, BackupLs, Extracted
+from api.admin.requested_work import RESTORE, Ended, RequestedWork, Started
+from api.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, LatestRestore
+from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
-async def ask_backup(admin: Admin, turn: trio.Lock, request: BackupLs | BackupGet) -> msgspec.Struct:
-    """Only recorded destinations are opened, so a caller cannot name other folders of the host. Requests take a `turn`,
-    because each needs much memory. Raises Refused, Unavailable (BackupUnread)."""
+async def list_run(admin: Admin, turn: trio.Lock, request: BackupLs) -> BackupListing:
+    """Requests take a `turn`, because each needs much memory. Raises Refused, Unavailable (BackupUnread)."""
+    command = await _command(admin, "ls", request)
+    try:
+        async with turn:
+            done = await trio.run_process(command, capture_stdout=True, check=False)
+    except OSError as error:
+        raise Unavailable("BackupUnread", f"the process that reads the backup cannot be started: {error}") from error
+    return _result(Ended(str(done.returncode), done.stdout.decode(errors="replace")), BackupListing)
+
+
+async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
+    """Start a restore, unless the same one runs or has had this idempotency key, and wait for its end. A cancel does
+    not stop the restore. Raises Refused, Unavailable (BackupUnread)."""
+    work, command = RequestedWork(admin.config, RESTORE), await _command(admin, "get", request)
+
+    def start() -> Started:
+        try:
+            return work.start(request, key, command)
+        except BlockingIOError:
+            if (started := work.latest()) is not None and _request_of(started) == request:
+                return started
+            raise Refused("RestoreRunning", "this host already brings other objects back; wait, or stop that") from None
+        except OSError as error:
+            raise Unavailable("BackupUnread", f"the restore cannot be started: {error}") from error
+
+    return _result(await work.wait(await trio.to_thread.run_sync(start)), Extracted)
+
+
+def latest_restore(config: Config) -> LatestRestore:
+    """The latest restore that this host was asked for. Blocking."""
+    work = RequestedWork(config, RESTORE)
+    if (started := work.latest()) is None:
+        return LatestRestore()
+    request, ended = _request_of(started), work.ended(started)
+    try:
+        return LatestRestore(request, started.began_ms, ended is None, ended and _result(ended, Extracted))
+    except (Refused, Unavailable) as error:
+        return LatestRestore(request, started.began_ms, error=error.message)
+
+
+def _request_of(started: Started) -> BackupGet:
+    return msgspec.json.decode(started.request, type=BackupGet)
+
+
+async def _command(admin: Admin, verb: str, request: BackupLs | BackupGet) -> list[str]:
     records = (await admin.meta.read_or(ListBackups(), BackupsFound())).records
     good = next((one.good for one in records if one.destination == request.destination), None)
     if good is None or not good.full or "://" in request.destination:
         raise Refused("BadDestination", "the cluster has no full backup in a folder or a target of this name")
-    verb = "ls" if isinstance(request, BackupLs) else "get"
-    line = [sys.executable, "-P", "-X", "utf8", "-m", "api.backup.requested", admin.config.base, verb]
+    words = admin.config.base, verb, msgspec.json.encode(request).decode(), good.host
+    return [sys.executable, "-P", "-X", "utf8", "-m", "api.backup.requested", *words]
+
+
+def _result[T](ended: Ended, shape: type[T]) -> T:
+    if ended.is_replaced:
+        raise Refused("BackupUnread", "a later restore has replaced the result of this restore")
+    if not ended.code:
+        raise Refused("BackupUnread", "the restore was stopped before its end; repeat it to continue")
     try:
-        async with turn:
-            done = await trio.run_process(line, stdin=msgspec.json.encode(request), capture_stdout=True, check=False)
-        if not done.returncode:
-            return msgspec.json.decode(done.stdout, type=BackupListing if verb == "ls" else Extracted)
-        code, message = msgspec.json.decode(done.stdout, type=tuple[str, str])
-    except (OSError, *UNDECODABLE) as error:
-        raise Unavailable("BackupUnread", f"the process that reads the backup has failed: {error}") from error
-    if code == "BadDestination":
-        raise Refused(code, f"{message}; its last run was made on {good.host}, so use the console of that host")
+        if ended.code == "0":
+            return msgspec.json.decode(ended.report, type=shape)
+        code, message = msgspec.json.decode(ended.report, type=tuple[str, str])
+    except UNDECODABLE as error:
+        failed = f"the process that reads the backup ended with code {ended.code}"
+        raise Unavailable("BackupUnread", ": ".join((failed, *ended.notes[-1:]))) from error
     # The code may be another store's, such as AccessDenied, and must not pass for this port's own.
-    raise Refused("NotInBackup" if code == "NotInBackup" else "BackupUnread", message)
+    raise Refused(code if code in ("BadDestination", "NotInBackup") else "BackupUnread", message)

@@ -12,7 +12,8 @@ from api.access.call import Call
 from api.admin.action import Admin
 from api.admin.backup_schedules import list_schedules
 from api.admin.disks.listing import list_disks
-from api.admin.requested_checks import latest_check, run_check, stop_check
+from api.admin.requested_checks import latest_check, run_check
+from api.admin.requested_work import CHECK, RESTORE, RequestedWork
 from api.admin.schema import (
     BackupGet,
     BackupListing,
@@ -27,11 +28,13 @@ from api.admin.schema import (
     DiskSetting,
     Extracted,
     LatestCheck,
+    LatestRestore,
     ScheduleList,
 )
 from api.data.nodes import Nodes
 from api.openapi.operations import described
 from api.operator.adapter import NO_STORE
+from api.operator.maintenance.backups import latest_restore, list_run, run_restore
 from api.operator.maintenance.slow_work import SlowWork
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin, read_body
@@ -44,7 +47,6 @@ def maintenance_blueprint(
 ) -> Blueprint:
     """The routes."""
     blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowWork()
-    backup_turn = trio.Lock()
     changes_disk = partial(described, action="trilith:ManageDisks", returns=(DiskOutcome, LateFailure))
 
     @blueprint.get("/hosts")
@@ -85,7 +87,7 @@ def maintenance_blueprint(
     async def check_cluster() -> ResponseReturnValue:
         """Compare objects, replicas and disks. A repetition with the same Idempotency-Key waits for the same check."""
         call, body = begin("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
-        await authorize_again(call)
+        await _authorize_again(admin, call)
         return slow.respond(partial(run_check, config, body, call.idempotency or call.trace_id))
 
     @blueprint.get("/checks")
@@ -100,8 +102,27 @@ def maintenance_blueprint(
     async def stop_running_check() -> ResponseReturnValue:
         """Stop the check that this host runs."""
         begin("trilith:StopCheck")
-        await trio.to_thread.run_sync(stop_check, config)
+        await trio.to_thread.run_sync(RequestedWork(config, CHECK).stop)
         return "", 204
+
+    def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
+        from api.admin.disks.requests import carry_out  # it imports the repair, which an API process does not need
+
+        async def work() -> DiskOutcome:
+            await nodes.polls.poll_all()
+            left = _left_on_host(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
+            done = await carry_out(admin, name, body, lambda _plan: _authorize_again(admin, call))
+            return replace(done, lines=done.lines + left)
+
+        call.notes.action += "Plan" * body.plan
+        return slow.respond(work)
+
+    _add_backup_routes(blueprint, admin, slow)
+    return blueprint
+
+
+def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> None:
+    config, backup_turn = admin.config, trio.Lock()
 
     @blueprint.get("/backups/schedules")
     @described(action="trilith:ReadStatus", returns=ScheduleList)
@@ -114,38 +135,38 @@ def maintenance_blueprint(
     @described(action="trilith:RestoreObjects", body=BackupLs, returns=(BackupListing, LateFailure))
     async def list_backup() -> ResponseReturnValue:
         """List the runs of a full backup, and the buckets or one folder of a run."""
-        return await use_backup(begin("trilith:ListBackup"), await read_body(BackupLs, config.limits))
+        call, body = begin("trilith:ListBackup"), await read_body(BackupLs, config.limits)
+        await _authorize_again(admin, call)
+        return slow.respond(partial(list_run, admin, backup_turn, body))
 
     @blueprint.post("/backups/get")
     @described(action="trilith:RestoreObjects", body=BackupGet, returns=(Extracted, LateFailure))
     async def get_from_backup() -> ResponseReturnValue:
-        """Bring a key, a prefix or a bucket back from a full backup. After a broken connection, repeat the request."""
-        return await use_backup(begin("trilith:RestoreObjects"), await read_body(BackupGet, config.limits))
+        """Bring a key, a prefix or a bucket back from a full backup. A repetition waits for the same restore."""
+        call, body = begin("trilith:RestoreObjects"), await read_body(BackupGet, config.limits)
+        await _authorize_again(admin, call)
+        return slow.respond(partial(run_restore, admin, body, call.idempotency or call.trace_id))
 
-    async def use_backup(call: Call, body: BackupLs | BackupGet) -> ResponseReturnValue:
-        from api.operator.maintenance.backups import ask_backup  # seldom needed
+    @blueprint.get("/backups/get")
+    @described(action="trilith:RestoreObjects", returns=LatestRestore)
+    async def get_latest_restore() -> ResponseReturnValue:
+        """The latest restore that this host was asked for, which goes on without its connection."""
+        begin("trilith:GetRestore")
+        return jsonify(await trio.to_thread.run_sync(latest_restore, config)), NO_STORE
 
-        await authorize_again(call)
-        return slow.respond(partial(ask_backup, admin, backup_turn, body))
+    @blueprint.delete("/backups/get")
+    @described(action="trilith:RestoreObjects")
+    async def stop_running_restore() -> ResponseReturnValue:
+        """Stop the restore that this host runs. The objects that are back stay."""
+        begin("trilith:StopRestore")
+        await trio.to_thread.run_sync(RequestedWork(config, RESTORE).stop)
+        return "", 204
 
-    def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
-        from api.admin.disks.requests import carry_out  # it imports the repair, which an API process does not need
 
-        async def work() -> DiskOutcome:
-            await nodes.polls.poll_all()
-            left = _left_on_host(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
-            done = await carry_out(admin, name, body, lambda _plan: authorize_again(call))
-            return replace(done, lines=done.lines + left)
-
-        call.notes.action += "Plan" * body.plan
-        return slow.respond(work)
-
-    async def authorize_again(call: Call) -> None:
-        """The caller may have lost the right while the body arrived or the plan was made."""
-        call.deadline = admin.meta.deadline()
-        await call.authority.renew(call)
-
-    return blueprint
+async def _authorize_again(admin: Admin, call: Call) -> None:
+    """The caller may have lost the right while the body arrived or the plan was made."""
+    call.deadline = admin.meta.deadline()
+    await call.authority.renew(call)
 
 
 def _left_on_host(facts: StatusFacts, name: str) -> tuple[str, ...]:

@@ -17,6 +17,11 @@ def bring_back_from_backup(visitor: Visitor, destination: str) -> None:
     visitor.press("Bring back <b>tax.txt")
     visitor.press("Bring back")
     visitor.see("1 object is back")
+    visitor.page.reload()
+    visitor.see("Latest restore")
+    visitor.audit()
+    visitor.press("Show the result")
+    visitor.see("1 object is back")
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ import pytest
 import trio
 
 from api.admin import requested_checks as checks
+from api.admin import requested_work
+from api.admin.requested_work import CHECK, RequestedWork
 from api.admin.schema import CheckOutcome, CheckRequest
 from api.cli.check import remote
 from api.operator.maintenance import slow_work
@@ -21,13 +23,13 @@ from tests.polling import until
 def with_program(monkeypatch, folder, script):
     """The configuration of a cluster whose check is this script."""
     monkeypatch.setattr(checks, "_command", lambda *_: ["sh", "-c", script])
-    monkeypatch.setattr(checks, "POLL_S", 0.01)
+    monkeypatch.setattr(requested_work, "POLL_S", 0.01)
     return make_config(folder)
 
 
 def is_unlocked(config) -> bool:
     try:
-        os.close(lock_file(config.path("run") / checks.LOCK_FILE))
+        os.close(lock_file(RequestedWork(config, CHECK).file(".lock")))
     except BlockingIOError:
         return False
     return True
@@ -50,7 +52,7 @@ async def test_a_stopped_check_leaves_no_process_that_holds_the_lock(monkeypatch
         await until((tmp_path / "began").exists)
         assert not is_unlocked(config)
         nursery.cancel_scope.cancel()
-    checks.stop_check(config)
+    RequestedWork(config, CHECK).stop()
     await until(lambda: is_unlocked(config))
     assert checks.latest_check(config).error == "the check was stopped before its end"
 

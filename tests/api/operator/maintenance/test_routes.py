@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.admin import requested_checks as checks
 from api.admin.disks import requests
+from api.admin.requested_work import CHECK, RequestedWork
 from api.operator.maintenance import slow_work
 from cluster.config import FILE_NAME, dump
 from cluster.disk import lock_file
@@ -58,7 +58,7 @@ async def test_the_server_itself_refuses_risks_bad_requests_and_readers() -> Non
         refused(await root.operate("POST", "/disks/chunk-1/drain?plan=true"), 400, "InvalidArgument")
         refused(await root.operate("POST", "/disks/chunk-1/set", {"weight": -1}), 400, "MalformedJSON")
         refused(await root.operate("POST", "/checks", {"read": "a\0"}), 400, "MalformedJSON")
-        held = lock_file(cluster.config.path("run") / checks.LOCK_FILE)
+        held = lock_file(RequestedWork(cluster.config, CHECK).file(".lock"))
         refused(await root.operate("POST", "/checks"), 409, "CheckRunning")
         os.close(held)
         reader = await root.add_user("reader", "ClusterReadOnly")

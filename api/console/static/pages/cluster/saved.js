@@ -1,12 +1,15 @@
 // A run of a full backup, folder by folder, and the dialog that brings objects back from it.
 
 import { html, useEffect, useMemo, useState } from "../../vendor/preact.js";
-import { postSlow } from "../../parts/api.js";
+import { call, postSlow } from "../../parts/api.js";
 import { Dialog, FormDialog } from "../../parts/dialog.js";
 import { Empty, Problems, Waiting, useLoaded } from "../../parts/fields.js";
 import { count, fullTime, lastName, plural, sentence, size, when } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { go, to } from "../../parts/route.js";
+
+const PATH = "/operator/backups/get";
+const POLL_MS = 5000;
 
 const Outcome = ({ done, onClose }) => html`
   <${Dialog} title=${done.failed ? "Not all objects are back" : "Done"} onClose=${onClose}>
@@ -24,12 +27,12 @@ function BringBack({ request, onClose }) {
   const aborter = useMemo(() => new AbortController(), []);
   useEffect(() => () => aborter.abort(), []);
   async function submit(form) {
-    setDone(await postSlow("/operator/backups/get", { ...request, into: form.get("into").trim(), overwrite: form.has("overwrite") }, aborter.signal));
+    setDone(await postSlow(PATH, { ...request, into: form.get("into").trim(), overwrite: form.has("overwrite") }, aborter.signal));
   }
   if (done) return html`<${Outcome} done=${done} onClose=${onClose} />`;
   return html`
     <${FormDialog} stays title="Bring back from the backup" action="Bring back" onSubmit=${submit} onClose=${onClose}>
-      <p><strong class="break">${request.bucket}/${request.prefix}</strong> returns with its versions and dates. Closing this dialog stops the work, and repeating it continues.</p>
+      <p><strong class="break">${request.bucket}/${request.prefix}</strong> returns with its versions and dates. The work goes on if you close this dialog or the console.</p>
       <label>Into the bucket<input name="into" defaultValue=${request.bucket} required autocapitalize="off" spellcheck="false" />
         <small>A missing bucket is created.</small></label>
       <label><input type="checkbox" name="overwrite" role="switch" /> Also replace newer objects</label>
@@ -37,8 +40,34 @@ function BringBack({ request, onClose }) {
   `;
 }
 
+// The latest restore of this host, which goes on without the console.
+function Latest() {
+  const [latest, setLatest] = useState(null);
+  const [isShown, setShown] = useState(false);
+  const fail = (error) => setLatest((before) => ({ ...before, error: error.message }));
+  const read = () => call("GET", PATH).then(setLatest, fail);
+  useEffect(() => {
+    if (latest && !latest.running) return undefined;
+    const timer = setTimeout(read, latest ? POLL_MS : 0);
+    return () => clearTimeout(timer);
+  }, [latest]);
+  const { request, began_ms: began, running, outcome, error } = latest ?? {};
+  return request && html`
+    <section class="card">
+      <header><h2>Latest restore</h2>
+        ${running && html`<button class="secondary" onClick=${() => call("DELETE", PATH).then(read, fail)}>Stop the restore</button>`}
+        ${outcome && html`<button class="secondary" onClick=${() => setShown(true)}>Show the result</button>`}</header>
+      <p class="break">${request.bucket}/${request.prefix} into ${request.into || request.bucket}, begun ${fullTime(began)}${running && html`<progress aria-label="Restore" />`}</p>
+      ${outcome?.failed > 0 && html`<p class="problem"><${Icon} name="alert" /> Not all objects are back.</p>`}
+      ${error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${sentence(error)}</p>`}
+      ${isShown && outcome && html`<${Outcome} done=${outcome} onClose=${() => setShown(false)} />`}
+    </section>
+  `;
+}
+
 export function Saved({ route: { name: bucket, rest: prefix, query: { destination = "", run, after = "" } } }) {
   const [chosen, setChosen] = useState(null);
+  const [closed, setClosed] = useState(0);
   const request = { destination, run, bucket, prefix, after };
   const loaded = useLoaded((signal) => postSlow("/operator/backups/ls", request, signal), [JSON.stringify(request)]);
   const kept = run ? { destination, run } : { destination };
@@ -68,6 +97,7 @@ export function Saved({ route: { name: bucket, rest: prefix, query: { destinatio
           ${steps.map(([name, address], index) => html`<li><a href=${address} aria-current=${index === steps.length - 1 ? "page" : undefined}>${name || "(no name)"}</a></li>`)}
         </ol></nav>
       </header>
+      <${Latest} key=${closed} />
       <${Waiting} loaded=${loaded}>${(found) => html`
         <div class="card">
           <form class="actions" onSubmit=${search}>
@@ -85,7 +115,7 @@ export function Saved({ route: { name: bucket, rest: prefix, query: { destinatio
           ${found.more && html`<p><a href=${to(["backup", bucket, prefix], { destination, run: found.run, after: found.entries.at(-1).key })}>Next page</a></p>`}
         </div>
       `}<//>
-      ${chosen && html`<${BringBack} request=${chosen} onClose=${() => setChosen(null)} />`}
+      ${chosen && html`<${BringBack} request=${chosen} onClose=${() => { setChosen(null); setClosed(closed + 1); }} />`}
     </main>
   `;
 }

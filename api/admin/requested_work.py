@@ -1,0 +1,122 @@
+"""The process of a request whose work may take days, and needs much memory or CPU time.
+
+The process outlives its connection and its API process. Its state is in files of the host's folder `run`, which keep
+the latest request of each kind. The process holds a lock while it runs.
+"""
+
+import os
+import signal
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from cluster.config import Config
+from cluster.disk import lock_file, write_file
+from cluster.errors import UNDECODABLE
+from cluster.linux import fcntl
+
+KINDS = CHECK, RESTORE = "check", "restore"
+
+POLL_S = 0.2
+
+_SCRIPT = '"$@" >"$0.report" 2>"$0.notes"; echo $? >"$0.code"'
+
+
+class Started(msgspec.Struct, frozen=True):
+    """The `request` is JSON, and `key` is its idempotency key."""
+
+    key: str
+    request: msgspec.Raw
+    began_ms: int
+    pid: int
+
+
+class Ended(NamedTuple):
+    """The exit code, the output and the lines of errors. A stopped process has no code. If a later request has replaced
+    the result, there is only `is_replaced`."""
+
+    code: str = ""
+    report: str = ""
+    notes: tuple[str, ...] = ()
+    is_replaced: bool = False
+
+
+@dataclass(frozen=True)
+class RequestedWork:
+    """The work of one of the `KINDS` on this host. All methods but `wait` block."""
+
+    config: Config
+    kind: str
+
+    def start(self, request: msgspec.Struct, key: str, command: list[str]) -> Started:
+        """Run the command, unless the latest request is this one and has this key. Raises BlockingIOError while another
+        one runs, and OSError."""
+        encoded = msgspec.Raw(msgspec.json.encode(request))
+        if (started := self.latest()) is not None and (started.key, started.request) == (key, encoded):
+            return started
+        with open(lock_file(self.file(".lock")), "rb") as lock:
+            for suffix in (".json", ".code"):
+                self.file(suffix).unlink(missing_ok=True)
+            process = subprocess.Popen(  # noqa: S603 - the request is only in arguments, not in the script
+                ["/bin/sh", "-c", _SCRIPT, str(self.file("")), *command],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                pass_fds=[lock.fileno()],
+                start_new_session=True,
+            )
+            threading.Thread(target=process.wait, name=self.kind, daemon=True).start()
+            started = Started(key, encoded, int(time.time() * 1000), process.pid)
+            try:
+                write_file(self.file(".json"), msgspec.json.encode(started))
+            except OSError:  # nobody could stop this process later
+                os.killpg(process.pid, signal.SIGKILL)
+                raise
+        return started
+
+    async def wait(self, started: Started) -> Ended:
+        """A cancel does not stop the process."""
+        while (ended := await trio.to_thread.run_sync(self.ended, started)) is None:  # noqa: ASYNC110 - files
+            await trio.sleep(POLL_S)
+        return ended
+
+    def ended(self, started: Started) -> Ended | None:
+        """None while the process runs."""
+        if self._is_running() and self.latest() == started:
+            return None
+        ended = Ended(self._text(".code").strip(), self._text(".report"), (*self._text(".notes").splitlines(),))
+        return ended if self.latest() == started else Ended(is_replaced=True)
+
+    def latest(self) -> Started | None:
+        with suppress(*UNDECODABLE):
+            return msgspec.json.decode(self._text(".json"), type=Started)
+        return None
+
+    def stop(self) -> None:
+        """End a running process, and its children."""
+        if self._is_running() and (started := self.latest()) is not None:
+            with suppress(ProcessLookupError):
+                os.killpg(started.pid, signal.SIGKILL)
+
+    def file(self, suffix: str) -> Path:
+        return self.config.path(self.config.run) / f"requested-{self.kind}{suffix}"
+
+    def _is_running(self) -> bool:
+        try:
+            with suppress(FileNotFoundError), self.file(".lock").open("rb") as lock:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        return False
+
+    def _text(self, suffix: str) -> str:
+        with suppress(FileNotFoundError):
+            return self.file(suffix).read_bytes().decode(errors="replace")
+        return ""
