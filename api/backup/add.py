@@ -49,7 +49,13 @@ from cluster.process import release_memory, use_one_heap
 from cluster.sealing import key_id
 from metaraft.backup.runs import RecordedRun, find_record, record_run, wait_for_turn
 from metaraft.backup.save import Watcher, save
-from metaraft.protocol.commands.backups import BackupProgress, BackupRecord, NoteOldRuns
+from metaraft.protocol.commands.backups import (
+    BackupProgress,
+    BackupRecord,
+    BackupSchedule,
+    NoteOldRuns,
+    SetBackupSchedule,
+)
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
@@ -76,6 +82,7 @@ def add_run(
     keep: int = 0,
     *,
     scheduled: bool = False,
+    schedule: BackupSchedule | None = None,
     read: bool = False,
     force: bool = False,
     key_file: Path | None = None,
@@ -83,8 +90,9 @@ def add_run(
 ) -> Added:
     """Back up the running cluster to the destination `text`, and then keep only `keep` runs, unless that is 0.
 
-    With `read`, all files of the destination are read back. `force` skips `require_drive`. Raises as that function,
-    `wait_for_turn`, `record_run`, `open_destination`, `Lock`, `save` and `Destination`.
+    The run contains a new `schedule`, which stays unless the run fails. With `read`, all files of the destination are
+    read back. `force` skips `require_drive`. Raises as that function, `wait_for_turn`, `record_run`,
+    `open_destination`, `Lock`, `save` and `Destination`.
     """
     if packs_at_once() == 1:
         use_one_heap()
@@ -101,7 +109,7 @@ def add_run(
             scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
             opened = partial(open_destination, text, scratch, config, key_file, progress)
             try:
-                with opened() as destination:
+                with opened() as destination, _with_schedule(cluster, record, schedule, before.schedule):
                     run, earlier = _add(cluster, destination, record, before, read=read, scheduled=scheduled)
             except (TrilithError, OSError) as error:
                 if scheduled and keep and _is_full(name, error):  # this run would have replaced the oldest one
@@ -229,6 +237,23 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
             ended.set_exception(error if isinstance(error, Exception) else Refused("Interrupted", "it was interrupted"))
             raise
         ended.set_result(None)
+
+
+@contextmanager
+def _with_schedule(
+    cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, former: BackupSchedule | None
+) -> Iterator[None]:
+    """Set a schedule, and undo that if the block fails. No steward starts a run while this run is recorded."""
+    if schedule in (None, former) or not record.revision:
+        yield
+        return
+    try:
+        cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, schedule))
+        yield
+    except BaseException:
+        with suppress(TrilithError):
+            cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, former))
+        raise
 
 
 def _write_state(

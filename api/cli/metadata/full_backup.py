@@ -55,10 +55,12 @@ def add(
     """Make a run, print it, and schedule further ones. Ends the command if the run lacks objects, or its upkeep has
     failed."""
     quiet()
-    if every_s:
-        check_schedule(config, text, every_s)
+    if schedule := BackupSchedule(every_s, keep) if every_s else None:
+        check_schedule(config, text, schedule.every_s)
     with meter() as progress:
-        added = add_run(config, text, keep, read=read, force=force, key_file=key_file, progress=progress)
+        added = add_run(
+            config, text, keep, schedule=schedule, read=read, force=force, key_file=key_file, progress=progress
+        )
     run = added.run
     if as_json:
         print_json(added)
@@ -76,8 +78,8 @@ def add(
         need = "nothing can be restored" if is_remote(text) else "keys and encrypted objects cannot be restored"
         say(f"Keep a copy of {config.shown(config.identity.cluster_key)} apart from this site and from the backup.")
         say(f"The backup does not contain it, and without it {need}.")
-    if every_s:
-        set_schedule(config, added.destination, BackupSchedule(every_s, keep))
+    if schedule:  # a cluster whose drives took no writes has not stored it yet
+        set_schedule(config, added.destination, schedule)
     if added.not_removed:
         say(f"the run is saved, but {shown(added.not_removed)}")
     if run.lost.objects:

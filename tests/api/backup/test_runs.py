@@ -3,7 +3,7 @@
 import json
 import shutil
 from datetime import UTC, datetime
-from itertools import count
+from itertools import count, pairwise
 
 import pytest
 import trio
@@ -18,7 +18,7 @@ from api.client.s3 import S3Client
 from cluster.errors import Refused
 from cluster.identity import write_cluster_keys
 from cluster.sealing import ClusterKeys, FormerKey
-from metaraft.protocol.commands.backups import StartBackup
+from metaraft.protocol.commands.backups import BackupSchedule, StartBackup
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.backup.site import blocking, body_of, flip, restored_site, running_site, trilith
@@ -219,3 +219,20 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
         assert len(files) == 7
         for secret in (body_of("a")[:20], b"test-cluster", CLUSTER_KEY, newer):
             assert not any(secret in file for file in files)
+
+
+@pytest.mark.slow
+async def test_a_run_contains_the_schedule_that_it_sets_and_a_failed_run_sets_none(tmp_path, monkeypatch):
+    def fail(*_):
+        raise Refused("BadDestination", "it is gone")
+
+    async with running_site(tmp_path) as site:
+        for before, schedule in pairwise((None, BackupSchedule(3600), BackupSchedule(7200, 3))):
+            with monkeypatch.context() as patch:
+                patch.setattr(Destination, "write_run", fail)
+                with pytest.raises(Refused, match="it is gone"):
+                    await site.add(schedule=schedule)
+            assert ((record := await site.record()).schedule, record.failures) == (before, 1)
+            await site.add(schedule=schedule)
+    async with restored_site(tmp_path) as site:
+        assert (await site.record()).schedule == schedule
