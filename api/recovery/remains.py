@@ -16,7 +16,7 @@ from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.local.hosts import has_moved
+from cluster.local.hosts import has_moved, refuse_copy
 from cluster.local.restored import ASIDE, RESTORED_FILE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
@@ -65,13 +65,14 @@ class Remains:
 
 
 def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
-    """The given disks, and those of a cluster's folder. Raises Refused (NoDisk, BadFormat, SameDisk)."""
+    """The given disks, and those of a cluster's folder. Raises Refused (NoDisk, BadFormat, SameDisk, CopiedFolder)."""
     found = Remains(folder, None, {disk.resolve(): read_format(disk) for disk in given})
     with suppress(Refused):
         found.config = _without_former_paths(load(folder / FILE_NAME))
     if (config := found.config) is None:
         others = disks_below(folder)
     else:
+        refuse_copy(config)
         others = [config.path(node.directory) for node in config.chunkd]
     for disk in others:
         try:

@@ -123,10 +123,11 @@ def refuse_copy(config: Config) -> None:
 
 
 def _original_of(config: Config) -> Config | None:
+    """The original may have another cluster id, because it was recovered after the copy was made."""
     with contextlib.suppress(OSError, ValueError, Refused):
         folder = Path(os.fsdecode(Path(config.base, _LOCATION_FILE).read_bytes()))
         if folder.is_absolute() and not folder.samefile(config.base):
-            return found if (found := load(folder / FILE_NAME)).cluster_id == config.cluster_id else None
+            return load(folder / FILE_NAME)
     return None
 
 

@@ -179,6 +179,9 @@ def _work_folder(folder: Path) -> Iterator[None]:
 
 
 def _continue(folder: Path, plan: steps.Recovery, options: _Options) -> None:
+    if (own := Path(plan.aside).parent).exists() and not own.samefile(folder):
+        advice = f"{hints.recover(str(own))} completes that. If the copy replaces the original, move it there"
+        raise Refused("CopiedFolder", f"{folder} is a copy of {own}, whose recovery was interrupted; {advice}")
     if options.plan or not {*map(os.path.realpath, options.disks)} <= {*plan.disks, *plan.unused_disks}:
         advice = f"{hints.recover(str(folder))} completes it, and `trilith disk add` adds further disks then"
         raise Refused("RecoveryUnderWay", f"a recovery in {folder} was interrupted; {advice}")

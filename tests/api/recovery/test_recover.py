@@ -19,6 +19,7 @@ from chunkd.store.layout import Layout, flat, prepare, read_format
 from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark
 from cluster.config import FILE_NAME, load
 from cluster.local import create as creating
+from cluster.local.hosts import note_location
 from cluster.local.settings import change_settings
 from cluster.local.setup import pack_setup, unpack_setup
 from metaraft.backup.restore import prepare_from
@@ -196,6 +197,25 @@ def test_a_second_recovery_takes_a_newer_source_and_a_later_disk(tmp_path):
     assert read_format(late).cluster_id == old.cluster_id
     assert "5 of 7" in run(*refusal.split("`")[-2].split()[1:], "--yes", code=8).stdout
     assert sorted(node.name for node in load(tmp_path / "c" / FILE_NAME).chunkd) == ["chunk-1", "chunk-2", "chunk-4"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("state", ["stopped", "interrupted", "recovered"])
+def test_a_copy_of_the_folder_does_not_take_the_disks_of_its_original(tmp_path, monkeypatch, state):
+    remains(tmp_path)
+    recover(tmp_path, "--yes")  # the configuration names the disks from here on
+    (tmp_path / "c" / "run").mkdir(exist_ok=True)
+    note_location(load(tmp_path / "c" / FILE_NAME))
+    if state == "interrupted":
+        with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
+            patch.setattr(command.steps, "adopt_disk", lambda *_: 1 / 0)
+            recover(tmp_path, "--yes", "--force")
+    shutil.copytree(tmp_path / "c", tmp_path / "copy")
+    if state == "recovered":
+        recover(tmp_path, "--yes", "--force")
+    before = files(tmp_path)
+    assert f"is a copy of {tmp_path / 'c'}" in run("recover", tmp_path / "copy", "--yes", "--force", code=1).stderr
+    assert files(tmp_path) == before
 
 
 def test_no_cluster_is_created_over_a_disk_with_data(tmp_path):
