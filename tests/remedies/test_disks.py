@@ -7,6 +7,8 @@ import subprocess
 import sys
 import time
 
+import pytest
+
 from api.cli.local.folders import folder
 from api.operator.status import garbage, report
 from api.steward.repair.repair import Repair
@@ -18,7 +20,7 @@ from chunkd.store.compaction import Compaction
 from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from tests.remedies.site import OPEN, mends, wait
+from tests.remedies.site import OPEN, Site, mends, wait
 from tests.replicas import replicas_below
 
 NEARLY_FULL = 1200 * MIB
@@ -78,6 +80,17 @@ def test_two_drives_fail_and_are_repaired(site):
         site.follow()
         drive.failing_syncs = 0
         site.follow(finding=site.problem("is down", "process restart"))
+
+
+@pytest.mark.simulated
+def test_a_drive_of_a_server_fails_and_is_repaired():
+    (site := Site()).start(drives=4)
+    (drive := site.servers[0].drives[3]).failing_syncs = 10**9
+    found = wait(lambda: site.put(time.time(), MIB) and [one for one in site.status()["reasons"] if "is failed" in one])
+    assert "Stop Trilith on its host, unmount the drive" in found[0]  # the server has a file open in each folder
+    with site.stopped():
+        drive.failing_syncs = 0
+    site.wait_ok()
 
 
 @mends("disks", "is new disk", "disk replace")

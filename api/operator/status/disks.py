@@ -20,6 +20,7 @@ from cluster.ports import host_of
 from cluster.text import plural
 from cluster.twin_files import has_format
 from cluster.volumes import Capacity
+from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
@@ -53,6 +54,9 @@ _VERIFIER: tuple[Row[VerifierStatus], ...] = (
     ("trilith_disk_read_waiting_replicas", "To be verified after a read of the chunk.", lambda one: one.waiting),
     ("trilith_disk_read_skipped_replicas_total", "Not verified: over the daily limit.", lambda one: one.skipped),
 )
+
+_REPAIR = "unmount the drive, repair it with fsck, mount it again"
+"""`mount -o remount` does not bring back a file system that has stopped."""
 
 
 def read(survey: Survey, report: Report) -> None:
@@ -96,14 +100,14 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
     is_only = len(survey.facts.chunkds) == 1  # nothing could fill its replacement
     force = ["--force"] * writes_fail  # the commands otherwise refuse, because too few disks would be left
     match disk.state:
-        case "failed" if is_only or _has_failed_member(survey, disk):
+        case "failed" if is_only or _is_drive_held(survey, disk):
             if_lost = "restore a backup" if is_only else "mount an empty one"
-            mend = "Stop Trilith on its host, check and remount the drive, and start Trilith again"
-            add(f"{name} is failed{details}. {mend}. If it is lost, {if_lost}")
+            mend = f"Stop Trilith on its host, {_REPAIR}, and start Trilith"
+            add(f"{name} is failed{details}. {mend}. If the drive is broken, {if_lost}")
         case "failed":
-            mend = "Stop the daemon, then check and remount the drive, or mount an empty one"
+            mend = f"Stop the daemon by the command, then {_REPAIR}. If the drive is broken, mount an empty one"
             add(
-                f"{name} is failed{details}. {mend}; the status then has the next step", "process", "stop", name, *force
+                f"{name} is failed{details}. {mend}. The status then has the next step", "process", "stop", name, *force
             )
         case "down" if disk.reason and is_only:
             add(f"{name} is down{details}. Mount the drive again. If it is lost, restore a backup")
@@ -122,8 +126,10 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
 
 
-def _has_failed_member(survey: Survey, disk: ChunkdFacts) -> bool:
-    """Whether a member keeps the disk's drive from being unmounted."""
+def _is_drive_held(survey: Survey, disk: ChunkdFacts) -> bool:
+    """Whether a member, or the lock of a server's folder, keeps the disk's drive from being unmounted."""
+    if is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.s3.like_minio:
+        return True
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return any(one.refusal == "DriveReadOnly" and one.drive in drives for one in survey.members)
 

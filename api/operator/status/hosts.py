@@ -73,8 +73,8 @@ def read(survey: Survey, report: Report) -> None:
 
 def describe_down(host: HostFacts) -> str:
     """What to do about a host that is down."""
-    if_lost = f", or if it is lost, run `{host.remedy}`" if host.remedy else ""
-    return f"the host {host.name} is down: start it{if_lost}"
+    replace = f". If it is lost for good, invite a new host by `{host.remedy}` on a host that is up"
+    return f"the host {host.name} is down: start the machine, and Trilith on it{replace * bool(host.remedy)}"
 
 
 def joining_address(config: Config) -> str:

@@ -89,7 +89,11 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows("ok", 0, "layout:\n  survives the loss of any one of three hosts\n")
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)
-        texts = ("  the host 10.0.0.3 is down: start it, or if it is lost, run `", " host replace 10.0.0.3 --dir ")
+        texts = (
+            "  the host 10.0.0.3 is down: start the machine",
+            " host replace 10.0.0.3 --dir ",
+            "on a host that is up",
+        )
         layout = "layout, once all nodes are up and all chunks have their replicas:\n"
         shown = await w.shows("degraded", 8, *texts, "2 chunks have too few replicas", layout)
         assert not re.search("does not respond|chunk-3 is down|process restart", shown)
