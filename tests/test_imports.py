@@ -94,7 +94,7 @@ api.admin.disks, api.operator < api.operator.maintenance < api
 api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
-api.cli.check < api.cli.metadata < api.cli.hosts
+api.cli.check, api.cli.minio_server < api.cli.metadata < api.cli.hosts
 api.cli.minio_server.ranges, api.minio_config < api.cli.importing, api.cli.minio_server
 api.minio_admin, api.s3.minio < api.cli.importing
 api.cli.users < api.cli.events, api.cli.importing

@@ -144,12 +144,8 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
         new.store.must("DELETE", "/plain/a0")
         assert trilith("backup", "add", folder.parent / "backup", "--full", "--dir", folder).returncode == 0
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
-    try:
-        options = (f"--cluster-key-file={key}", "--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0")
-        done = trilith("backup", "restore", folder.parent / "backup", folder, *options)
-        assert done.returncode == 0, done.stdout
-    finally:
-        trilith("down", folder)
+    done = trilith("backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}")
+    assert done.returncode == 0, done.stdout
     with volume.trilith() as new:
         assert new.ready().send("GET", "/plain/a0").status == 404
         assert "left out 1 item: plain/parts" in status(folder)

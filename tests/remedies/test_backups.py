@@ -9,6 +9,8 @@ from api.backup import locks
 from api.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.backup.site import flip
 from tests.remedies.site import Site, mends, wait
@@ -133,3 +135,52 @@ def test_a_backup_grows_older_while_the_metadata_is_read_only():
     wait(site.status, lambda found: "only reads work" in str(found))
     time.sleep(100)
     assert wait(site.status, lambda found: found.get("backups"))["backups"][0]["age_s"] >= 100
+
+
+def lose_server(site, drives):
+    """Only the first run of a schedule and the key are left. Returns an object, the backup and the command."""
+    site.start(drives=drives)
+    body, folder, server = site.put("k", MIB), back_up(site, "--every=1d"), site.servers[0]
+    key, volumes = site.file("key", (site.folder / "cluster.key").read_text()), [one.folder for one in server.drives]
+    restore = "backup", "restore", folder, "--server", *volumes, "--cluster-key-file", key
+    with site.stopped(starts=False):
+        for drive in server.drives:
+            assert drives == 1 or drive is server.drives[0] or "has data of a cluster" in site.run(*restore, code=1)
+            drive.erase()
+    return body, folder, restore
+
+
+def check_server(site, body, drives):
+    site.wait_ok()
+    assert site.http.s3("GET", "/files/k").body == body
+    nodes = [sorted(one.name for one in drive.folder.glob("*-?")) for drive in site.servers[0].drives]
+    assert nodes == [[f"chunk-{n}", f"meta-{n}"][: 1 + (n <= 3)] for n in range(1, drives + 1)]
+    assert all((drive.folder / "cluster.key").exists() for drive in site.servers[0].drives)
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("drives", [1, 4])
+def test_a_server_starts_on_restored_folders_and_its_schedule_goes_on(drives):
+    body, folder, restore = lose_server(site := Site(), drives)
+    said = site.run(*restore)
+    assert f"trilith server {' '.join(map(str, restore[4:-2]))}\n" in said
+    assert not site.servers[0].processes()
+    site.launch(site.servers[0])
+    check_server(site, body, drives)
+    site.run("resume", "--yes")
+    wait(lambda: len([*folder.glob("*/runs/*")]) == 2)
+    site.wait_ok()
+
+
+@mends("replicas", "the restore has not finished", "backup restore")
+def test_a_server_is_started_on_an_unfinished_restore(site):
+    async def refuse(*_given, **_named):
+        raise Unavailable("DiskFailed", "it has failed")
+
+    (body, _, restore), put = lose_server(site, 4), ChunkClient.put
+    ChunkClient.put = refuse
+    assert f"--server {restore[4]} " in site.run(*restore, code=5)
+    ChunkClient.put = put
+    site.launch(site.servers[0])
+    site.follow()
+    check_server(site, body, 4)

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 import time
+from contextlib import redirect_stdout
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,7 +23,7 @@ from api.backup.opening import canonical, open_destination, remove_abandoned_scr
 from api.backup.verify import verify_content
 from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.local.foreground import READY_S
-from api.cli.local.up import start_detached
+from api.cli.local.up import start_detached, stop_cluster
 from api.cli.metadata.full_backup import fetch_verified, name_loss, say_damage, when
 from api.cli.metadata.verified import check_named_keys, say_lost_keys
 from api.cli.output import meter, print_json, say
@@ -32,19 +33,23 @@ from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.local.api_processes import note_automatic
 from cluster.local.create import Origin, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.restored import Restored, Snapshot, note_restoring, restored_run, restoring_from
 from cluster.local.setup import unpack_setup
 from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.takeover import outer_folder
 from cluster.log import quiet
 from cluster.text import human_bytes, plural
+from cluster.work_folder import COPY_FILE, is_supervised, live_folder
 from metaraft.backup.backup_file import read_setup
 
 
 @dataclass(frozen=True)
 class FullRestore:
-    """The options of one restore from `source` into `folder`."""
+    """The options of one restore from `source` into `folder`. The cluster of a server runs only during the restore, on
+    free ports."""
 
     source: str
     folder: Path
@@ -56,6 +61,7 @@ class FullRestore:
     lose_chunks: bool
     lose_encrypted: bool
     hosts_first: bool
+    is_server: bool
 
     def run(self, *, as_json: bool) -> None:
         """Ends the command with INCOMPLETE unless every object has its content."""
@@ -73,16 +79,30 @@ class FullRestore:
             )
         if self.run_name not in (None, run):
             raise Refused("ClusterExists", f"{folder} has an unfinished restore of the run {run}")
-        config = load(folder / FILE_NAME)
+        # A server that runs by itself stays. Only `trilith server` writes that file.
+        stops = self.is_server and not (is_supervised(live_folder(folder)) and (folder / COPY_FILE).exists())
         try:
-            _start(folder)
+            _start(folder, {"port": 0, "admin_port": 0} if self.is_server else {})
             if self.hosts_first:
                 say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
                 sys.exit(CommandExit.INCOMPLETE)
-            self._fill(config, run, as_json=as_json)
+            self._fill(load(live_folder(folder) / FILE_NAME), run, as_json=as_json)
         finally:
-            if restoring_from(folder):
-                say(f"The restore is not finished. This continues it: trilith backup restore {self._source} {where}")
+            if stops:
+                with redirect_stdout(sys.stderr):
+                    stop_cluster(folder)
+            if restoring_from(live_folder(folder)):
+                goal = f"--server {self._volumes}" if self.is_server else where
+                say(f"The restore is not finished. This continues it: trilith backup restore {self._source} {goal}")
+            elif stops:
+                say(f"Start the server with its usual options and variables: trilith server {self._volumes}")
+                say(f"Backups, replication, expiry and the freeing of space wait for: trilith resume --dir {where}")
+
+    @property
+    def _volumes(self) -> str:
+        config = load(self.folder / FILE_NAME)
+        folders = (outer_folder(config.path(node.directory).parent) for node in config.chunkd)
+        return shlex.join(map(str, dict.fromkeys(folders)))
 
     @property
     def _source(self) -> str:
@@ -107,7 +127,9 @@ class FullRestore:
                 note_restoring(self.folder, destination.name)
                 facts = Restored(msgspec.convert(found.snapshot, Snapshot, from_attributes=True), (), run.name)
                 origin = Origin(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
-                create(self.folder, self.shape, origin)
+                made = create(self.folder, self.shape, origin)
+                if self.is_server and len(made.chunkd) > 1:
+                    note_automatic(made, len(made.api))
         say_lost_keys([key for key in found.access_keys if not key.opens])
         say(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
 
@@ -131,13 +153,14 @@ class FullRestore:
         report = administer(config, partial(check_consistency, repair=True))
         is_whole = not (report.objects_missing or (report.missing and report.untraced))
         if is_whole or self.lose_chunks:
-            note_restoring(self.folder, "")
+            note_restoring(Path(config.base), "")
         if as_json:
             print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
         else:
             which = "all" if is_whole else "not all"
             click.echo(f"stored {human_bytes(filled.size)}; {which} objects have their content")
-            click.echo(f"cluster {config.cluster_id} runs in {self.folder}: {read_endpoints(self.folder).object}")
+            if not self.is_server:
+                click.echo(f"cluster {config.cluster_id} runs in {self.folder}: {read_endpoints(self.folder).object}")
         for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
             say(f"lost: {name_of(one)}")
         if not is_whole:
@@ -147,20 +170,22 @@ class FullRestore:
             say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
         if report.thin:
             say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
-        say(f"`trilith status {shlex.quote(str(self.folder))}` shows what the objects survive, and what is paused")
+        if not self.is_server:
+            say(f"`trilith status {shlex.quote(str(self.folder))}` shows what the objects survive, and what is paused")
 
 
 def _existing(folder: Path) -> Path:
     return next(one for one in (folder, *folder.parents) if one.is_dir())
 
 
-def _start(folder: Path) -> None:
+def _start(folder: Path, ports: dict[str, int]) -> None:
     """Start the cluster unless it runs, and wait until it is ready. Raises Unavailable (NotReady)."""
     try:
         with suppress_refused("AlreadyRunning"):
-            start_detached(folder, {})
+            start_detached(folder, ports)
     except subprocess.CalledProcessError as exited:
         raise Unavailable("NotReady", f"the restored cluster does not start: {exited.output}") from None
     deadline = time.monotonic() + READY_S
-    while not (folder / ENDPOINTS_FILE).exists() and time.monotonic() < deadline:  # a killed restore has started it
+    # A killed restore may have started it.
+    while not (live_folder(folder) / ENDPOINTS_FILE).exists() and time.monotonic() < deadline:
         time.sleep(0.1)

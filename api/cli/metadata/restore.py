@@ -2,6 +2,7 @@
 
 import os
 import shlex
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,6 +18,7 @@ from api.cli.local.up import address_option, new_shape
 from api.cli.metadata.full_backup import run_option
 from api.cli.metadata.full_restore import FullRestore
 from api.cli.metadata.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
+from api.cli.minio_server.folders import cluster_folders, expand, server_shape
 from api.cli.options import dir_option, directory_argument, json_option, shape_options
 from api.cli.output import print_json
 from api.client.endpoint import directory_of
@@ -25,20 +27,24 @@ from api.recovery.steps import adopt_disk
 from chunkd.adopt import look
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.errors import Refused
-from cluster.local.create import Origin, create, require_utf8_path
+from cluster.local.create import DRAFT_NAME, Origin, create, require_utf8_path
 from cluster.local.owner import act_as_owner
 from cluster.local.restored import Restored, Snapshot, read_restored
 from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import unpack_setup
 from cluster.local.sudo import readable, require_access
 from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.takeover import has_cluster
 from cluster.text import plural
+from cluster.twin_files import disks_below
 from metaraft.backup.backup_file import read_setup
 
 
 @click.command(short_help="Create a cluster from a full backup, or from a backup file.")
 @click.argument("file", metavar="BACKUP")
 @directory_argument(required=True)
+@click.argument("further", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
+@click.option("--server", is_flag=True, help="Restore into the folders of `trilith server`, and then stop.")
 @click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -63,6 +69,8 @@ from metaraft.backup.backup_file import read_setup
 def restore(
     file: str,
     directory: str,
+    further: tuple[str, ...],
+    server: bool,
     cluster_key_file: Path | None,
     credentials_file: Path | None,
     lose_encrypted: bool,
@@ -76,14 +84,22 @@ def restore(
     """Create a cluster in DIRECTORY from a BACKUP.
 
     A full backup is a FOLDER or https://HOST/BUCKET[/PREFIX]. It is verified, and the cluster is started and gets all
-    content. The same command continues an interrupted restore.
+    content. The same command continues an interrupted restore. With --server, give the folders as to `trilith server`:
+
+    \b
+    trilith backup restore /backup --server '/mnt/drive{1...4}' --cluster-key-file cluster.key
 
     A backup file has only the metadata; `trilith backup adopt` then adds the old disks.
     """
-    folder = directory_of(directory).resolve()
-    require_utf8_path(folder)
+    if further and not server:
+        raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
+    if server and (hosts_first or any(value not in (None, ()) and value is not False for value in shape.values())):
+        raise click.UsageError("--server takes the layout from the folders, and `trilith server` has the other options")
+    volumes = _server_folders((directory, *further)) if server else []
+    first = directory_of(str(volumes[0]) if server else directory)
+    require_utf8_path(folder := first.resolve())
     is_full = is_destination(file)
-    shape = start_as_owner(directory_of(directory), shape)
+    shape = start_as_owner(first, shape | ({"member_dir": tuple(map(str, volumes))} if server else {}))
     cluster_key_file, credentials_file = readable(cluster_key_file), readable(credentials_file)
     own_key = folder / Identity().cluster_key
     key_file = cluster_key_file or (own_key if own_key.exists() else None)
@@ -93,7 +109,7 @@ def restore(
         FullRestore(
             source=file,
             folder=folder,
-            shape=replace(new_shape(shape), root_key=None),
+            shape=server_shape({}, volumes) if server else replace(new_shape(shape), root_key=None),
             key_file=key_file,
             credentials_file=credentials_file,
             run_name=run_name,
@@ -101,12 +117,15 @@ def restore(
             lose_chunks=lose_chunks,
             lose_encrypted=lose_encrypted,
             hosts_first=hosts_first,
+            is_server=server,
         ).run(as_json=as_json)
         return
     path = readable(Path(file))
     path.stat()  # a mistyped folder is reported as missing
-    if run_name or no_read or lose_chunks or hosts_first or shape["disks"]:
-        raise click.UsageError("--run, --no-read, --lose-chunks, --hosts-first and --disk are for a full backup")
+    if run_name or no_read or lose_chunks or hosts_first or server or shape["disks"]:
+        raise click.UsageError(
+            "--run, --no-read, --lose-chunks, --hosts-first, --server and --disk are for a full backup"
+        )
     planned = replace(new_shape(shape), root_key=None, chunkds=shape["chunkds"] or 0)
     with locked(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
@@ -124,6 +143,18 @@ def restore(
         print_json({"cluster_id": made.cluster_id, "snapshot": snapshot, "disks": found.disks, "lost_keys": keys})
     else:
         _print_restored(made, found, lost, folder)
+
+
+def _server_folders(words: Sequence[str]) -> list[Path]:
+    """The cluster's folder on each drive. Raises Refused (BadFolder, FolderNotEmpty)."""
+    folders = cluster_folders(expand(words))
+    for one in () if (folders[0] / FILE_NAME).exists() else folders:
+        require_utf8_path(one)
+        # An interrupted attempt has left disks, which the next one removes.
+        if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
+            advice = "Give empty folders, or run `trilith recover` on this one, which may have a newer state"
+            raise Refused("FolderNotEmpty", f"{one} has data of a cluster. Nothing was created. {advice}")
+    return folders
 
 
 def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:

@@ -30,9 +30,10 @@ from api.cli.minio_server.folders import (
     has_data,
     needs_takeover,
     serve_as_owner,
+    server_shape,
 )
 from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets
-from api.cli.options import apis_option, copies_option, shape_of
+from api.cli.options import apis_option, copies_option
 from api.cli.output import say
 from api.client.endpoint import directory_of
 from api.minio_config.guards import given_parity, refuse_less_parity, refuse_unobeyed
@@ -284,13 +285,9 @@ def _create(given: dict[str, Any], found: FolderSet, **fields: Any) -> None:
     if "takeover" not in fields:  # a drive of MinIO that has responded only now
         refuse_minio_data(folders)
     fields["limits"] = settings.first_limits(len(folders))
-    if len(folders) == 1:
-        create(folders[0], shape_of(given, members=1, chunkds=1, apis=1), forks=True, **fields)
-        return
-    disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
-    spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    shape = shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks), apis=1)
-    note_automatic(create(folders[0], shape, forks=True, **fields), None if given.get("apis") else shape.apis)
+    made = create(folders[0], shape := server_shape(given, folders), forks=True, **fields)
+    if len(folders) > 1:
+        note_automatic(made, None if given.get("apis") else shape.apis)
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:

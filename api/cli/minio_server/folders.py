@@ -7,18 +7,20 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
+from typing import Any
 
 from api.cli.local.folders.folder import Access
 from api.cli.local.folders.folder_set import HANG_S, PATIENCE_S
 from api.cli.local.folders.own_files import config_in, read_copy, read_files
 from api.cli.local.named_paths import start_as_owner
 from api.cli.minio_server.ranges import expand_ranges
+from api.cli.options import shape_of
 from api.operations.names import invalid_bucket
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import account_of
-from cluster.local.create import require_shared_maps
+from cluster.local.create import Shape, require_shared_maps
 from cluster.local.hosts import is_open_to_hosts, is_this_host, refuse_copy
 from cluster.local.owner import other_owner, refuse_files_of_root
 from cluster.local.restored import ASIDE, refuse_unfinished_recovery
@@ -75,6 +77,15 @@ def cluster_folders(given: Sequence[Path]) -> list[Path]:
     if not any(is_outer for _, is_outer in found.values()):
         return [*given]
     return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
+
+
+def server_shape(given: dict[str, Any], folders: Sequence[Path]) -> Shape:
+    """A new cluster in the first of these folders. `given` has further options of `trilith init`."""
+    if len(folders) == 1:
+        return shape_of(given, members=1, chunkds=1, apis=1)
+    disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
+    spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
+    return shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks), apis=1)
 
 
 def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
