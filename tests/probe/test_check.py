@@ -148,7 +148,7 @@ def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
                 data = random.choice(contents) if random.random() < 0.5 else random.randbytes(9000)
                 assert http("PUT", key, data).status in (200, 201)
 
-        with load_in_threads(*(partial(change, random) for random in randoms)) as rounds:
+        with load_in_threads(*(partial(change, random) for random in randoms), pause_s=0.02) as rounds:
             for _ in range(3):
                 before = sum(rounds)
                 found = check(folder)
