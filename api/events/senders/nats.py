@@ -2,11 +2,17 @@
 
 A stream of JetStream acknowledges each message, and drops a repeated one by its id. With `?jetstream=off` a message is
 acknowledged once the server has passed it to the present subscribers, if there are any.
+
+Subscribers also get each message that no stream acknowledges. So after such a message nothing is published until the
+server lists a stream for the subject. That list cannot decide beforehand: it lacks the streams of other accounts and
+domains, and the user may have no permission for it.
 """
 
+import asyncio
 import base64
 import re
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -24,10 +30,12 @@ from cluster.limits import BROKER_WAIT_S
 _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 _CREDENTIALS = re.compile(r"BEGIN NATS USER JWT-+\s+(\S+)\s.*\b(SU[A-Z2-7]{56})\b", re.DOTALL)
+_LOOKUP = "$JS.API.STREAM.NAMES"
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    return in_thread(*(partial(_Connection, destination, *server) for server in check(destination).servers))
+    stream = _Stream()
+    return in_thread(*(partial(_Connection, destination, stream, *server) for server in check(destination).servers))
 
 
 def check(destination: Destination) -> BrokerUrl:
@@ -47,9 +55,21 @@ def _login(to: Destination) -> dict[str, Any]:
     return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
 
+@dataclass(slots=True)
+class _Stream:
+    """What the connections of a sender know of the subject's stream.
+
+    `is_listed` is None until the first acknowledgement. A stream that is not listed is never taken for missing.
+    """
+
+    is_listed: bool | None = None
+    seems_missing: bool = False
+
+
 class _Connection:
-    def __init__(self, destination: Destination, host: str, port: int) -> None:
+    def __init__(self, destination: Destination, stream: _Stream, host: str, port: int) -> None:
         self._destination = destination
+        self._stream = stream
         self._server = host, port
         self._url = check(destination)
         self._client = Client()
@@ -100,17 +120,45 @@ class _Connection:
             raise BrokerError(f"NATS took no message for the subject {self._url.path}: {self._error}")
 
     async def _to_stream(self, message: Message) -> None:
-        stream = self._client.jetstream(timeout=0.9 * BROKER_WAIT_S)  # before our own timeout, which knows no reason
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
+        known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # before our own timeout, which knows no reason
+        advice = "add it to a stream, or add ?jetstream=off to the URL to reach only the present subscribers"
+        missing = f"no stream of JetStream takes the subject {subject}; {advice}"
+        if known.seems_missing and not await self._lists_stream(wait_s):
+            raise BrokerError(missing)
+        known.seems_missing = False
         try:
-            await stream.publish(subject, message.body, headers={"Nats-Msg-Id": unique, "id": message.id})
+            headers = {"Nats-Msg-Id": unique, "id": message.id}
+            await self._client.jetstream(timeout=wait_s).publish(subject, message.body, headers=headers)
         except NoStreamResponseError:
-            raise BrokerError(f"no stream of JetStream takes the subject {subject}; add it to a stream") from None
+            raise BrokerError(missing) from None
         except TimeoutError:  # the server reports a missing permission apart from the request
-            cause = (
-                self._error or "the server is silent, or the subject has subscribers but no stream (use ?jetstream=off)"
-            )
+            is_refused = f'publish to "{subject.lower()}"' in str(self._error).lower()
+            if known.is_listed is not False and not is_refused and await self._responds():
+                known.seems_missing = True
+            cause = self._error if is_refused else f"if the subject has none, {advice}"
             raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
+        if known.is_listed is None:
+            known.is_listed = False
+            with suppress(TimeoutError):
+                known.is_listed = await self._lists_stream(0.1 * BROKER_WAIT_S)
+
+    async def _lists_stream(self, wait_s: float) -> bool:
+        """Raises TimeoutError, also if a permission is missing."""
+        try:
+            await self._client.jetstream(timeout=wait_s).find_stream_name_by_subject(self._url.path)
+        except TimeoutError:
+            cause = self._error or "the server is silent"
+            raise TimeoutError(f"no stream has acknowledged a message, and {_LOOKUP} shows none: {cause}") from None
+        except Error:
+            return False
+        return True
+
+    async def _responds(self) -> bool:
+        with suppress(TimeoutError, Error):
+            await asyncio.wait_for(self._client.flush(), 0.1 * BROKER_WAIT_S)
+            return True
+        return False
 
     async def close(self) -> None:
         if self._client.servers:

@@ -111,7 +111,7 @@ class Nats(Server):
         """)
         return [debian("nats-server", "/usr/sbin/nats-server"), "-c", "nats.conf"]
 
-    def _with_stream(self, use):
+    def with_stream(self, use):
         async def run():
             signed = {
                 "tls": tls_context(self.destination.ca, self.destination.certificate),
@@ -124,14 +124,14 @@ class Nats(Server):
         return asyncio.run(run())
 
     def declare(self):
-        self._with_stream(lambda stream: stream.add_stream(name="events", subjects=["events", "events.*"]))
+        self.with_stream(lambda stream: stream.add_stream(name="events", subjects=["events", "events.*"]))
 
     def received(self):
         async def read(stream):
             count = (await stream.stream_info("events")).state.messages
             return [(await stream.get_msg("events", number + 1)).data for number in range(count)]
 
-        return self._with_stream(read)
+        return self.with_stream(read)
 
 
 class Kafka(Server):

@@ -3,10 +3,15 @@
 import json
 from collections import Counter
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
 
+from api.events.senders import Message
+from api.events.senders.nats import connect
+from api.outbound.tls import tls_context
+from cluster.errors import Unavailable
 from tests.api.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, RabbitMq
 from tests.polling import PATIENCE_S, until
@@ -74,6 +79,56 @@ async def test_a_missing_permission_in_nats_is_named(nats):
         await site.trilith("target", "set", "one", "--url", f"{nats.url}.denied", TRILITH_TARGET_SECRET=PASSWORD)
         await write(site, "k", 1)
         assert "permissions violation" in (await site.delivery(lambda one: one["failing"]))["error"]
+
+
+@pytest.mark.parametrize("had_stream", [False, True])
+async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, monkeypatch, had_stream):
+    monkeypatch.setattr("api.events.senders.nats.BROKER_WAIT_S", 3.0)
+    tls = tls_context(nats.ca, nats.destination.certificate)
+    stream = await trio.open_tcp_stream("127.0.0.1", nats.port)
+    await stream.receive_some()
+    reader = trio.SSLStream(stream, tls, server_hostname="127.0.0.1")
+
+    async def received(lines=""):
+        await reader.send_all(f"{lines}PING\r\n".encode())
+        data = b""
+        while b"PONG" not in data:
+            data += await reader.receive_some()
+        return data.count(b"MSG events ")
+
+    async with stream, notifying(nats, one=nats.url) as site:
+        if had_stream:
+            await write(site, "before", 1)
+            await until(partial(copies, nats, ["before0"]), lambda found: found == [1])
+        await trio.to_thread.run_sync(nats.with_stream, lambda streams: streams.delete_stream("events"))
+        await received(f"CONNECT {json.dumps({'user': USER, 'pass': PASSWORD})}\r\nSUB events 1\r\n")
+        keys = await write(site, "k", 1)
+        await site.delivery(lambda one: "no stream of JetStream takes" in (one.get("error") or ""))
+        assert await received() == 1
+        await trio.to_thread.run_sync(nats.declare)
+        await site.delivery(lambda one: not one["lag"])
+        assert await copies(nats, keys) == [1]
+
+
+async def test_a_stream_that_the_user_may_not_list_gets_messages_after_a_timeout(tmp_path, monkeypatch):
+    class Unlisted(Nats):
+        def prepare(self):
+            line, file = super().prepare(), self.folder / "nats.conf"
+            file.write_text(file.read_text().replace("events.denied", "$JS.API.STREAM.NAMES"))
+            return line
+
+    async def unanswered(*_, **__):
+        raise TimeoutError
+
+    with Unlisted(tmp_path) as server:
+        async with connect(server.destination) as sender:
+            await sender.send(Message("1", "k", b"1"))
+            with monkeypatch.context() as patch:
+                patch.setattr("nats.js.JetStreamContext.publish", unanswered)
+                with pytest.raises(Unavailable, match="no stream has acknowledged"):
+                    await sender.send(Message("2", "k", b"2"))
+            await sender.send(Message("2", "k", b"2"))
+        assert await trio.to_thread.run_sync(server.received) == [b"1", b"2"]
 
 
 async def test_a_memory_alarm_is_named_and_multiplies_neither_connections_nor_events(rabbit):
