@@ -18,7 +18,7 @@ from api.access.policies.condition_keys import CALL, CALL_KEY, OF_MINIO, known_k
 from api.access.policies.conditions import Condition
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.json_text import Object, members, texts
-from api.access.policies.minio_actions import ADMINISTRATION, COVERED, OWN, PARTS, own_actions
+from api.access.policies.minio_actions import ADMINISTRATION, COVERED, ON_ALL_OBJECTS, OWN, PARTS, own_actions
 from api.access.policies.statements import ELEMENTS
 from cluster.errors import Refused
 from cluster.text import decode_json
@@ -159,11 +159,19 @@ def _of_storage(given: Object) -> Iterator[Json]:
         actions.append("s3:GetObject")
     matched = set[str]().union(*map(actions_of, actions))
     added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    if element == "NotAction":
+        added += [one for action, more in ON_ALL_OBJECTS.items() if action in matched for one in more]
     covered = matched.union(added) if element == "Action" else ACTIONS.keys() - matched.union(added)
     if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
         yield {"Action": actions} | (_resources(given) or {"Resource": ["*"]})
     elif actions or element == "NotAction":
         yield from _on_resources(given, {element: actions + added or [_NOTHING["Action"]]}, covered)
+    of_acls = {one for action, more in ON_ALL_OBJECTS.items() if action in covered for one in more}
+    if of_acls and (element == "Action" or given["Effect"] == "Deny"):
+        objects, written_on = _objects_of_buckets(given), _resources(given).get("Resource", ())
+        is_implied = of_acls <= covered and "Resource" in objects and {*objects["Resource"]} <= {*written_on}
+        if objects and not is_implied:
+            yield {"Action": sorted(of_acls)} | objects
     own = own_actions(written)
     for name, action in PARTS.items():
         is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"  # MinIO also needs s3:DeleteBucket
@@ -186,6 +194,20 @@ def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json
     for types, patterns in ((("object",), resources), (("bucket", "none"), with_buckets)):
         if some := sorted(one for one in actions if one.startswith("s3:") and ACTIONS[one] in types):
             yield rest | {"Action": some, element: patterns}
+
+
+def _objects_of_buckets(given: Object) -> dict[str, list[str]]:
+    """The element for all objects of the buckets that a statement covers; empty if it covers no bucket."""
+    [(element, resources)] = _resources(given).items()
+    grants, found = (given["Effect"] == "Allow") == (element == "Resource"), []
+    for one in resources:
+        bucket = whole[1] if (whole := _WHOLE_BUCKET.fullmatch(one)) else one
+        is_wider = "*" in bucket.rstrip("*") or "?" in bucket  # `*-logs/*` also matches the object `other/x-logs/k`
+        if "/" not in bucket and not (grants and is_wider):
+            found.append(one if one.endswith("*") else f"{bucket}/*")
+    if found:
+        return {element: [*dict.fromkeys(found)]}
+    return {"Resource": ["*"]} if element == "NotResource" else {}
 
 
 def _resources(given: Object) -> dict[str, list[str]]:

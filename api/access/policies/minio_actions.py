@@ -17,10 +17,16 @@ ON_VERSIONS = {
 """Maps each action that also covers versions in MinIO to the separate action that IAM has for versions."""
 
 COVERED = ON_VERSIONS | {
-    "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite s3:GetObjectAcl",
-    "s3:PutBucketPolicy": "s3:PutBucketAcl s3:PutObjectAcl",
+    "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite",
+    "s3:PutBucketPolicy": "s3:PutBucketAcl",
 }
-"""All further actions of S3 that an action covers in MinIO."""
+"""The further actions of S3 that an action covers in MinIO, on the same resources."""
+
+ON_ALL_OBJECTS = {
+    "s3:GetBucketPolicy": ("s3:GetObjectAcl", "s3:GetObjectVersionAcl"),
+    "s3:PutBucketPolicy": ("s3:PutObjectAcl", "s3:PutObjectVersionAcl"),
+}
+"""The actions on objects that MinIO decides by an action on their bucket."""
 
 _ATTACHING = "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy"
 

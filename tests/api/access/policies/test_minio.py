@@ -86,6 +86,40 @@ def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
     assert REQUESTS.keys() - allowed(denying) == {*covered.split()}
 
 
+@pytest.mark.parametrize("verb", ["Get", "Put"])
+@pytest.mark.parametrize(
+    ("element", "resource", "allows", "denies"),
+    [
+        *(("Resource", one, True, True) for one in ("box", "box/", "box/*", "b*", "*")),
+        *(("Resource", one, False, False) for one in ("box/k*", "box/*/k", "other")),
+        ("Resource", "*-logs/*", False, True),
+        ("NotResource", "box", False, False),
+        ("NotResource", "box/k*", True, True),
+    ],
+)
+def test_the_acls_of_objects_follow_the_right_on_the_policy_of_their_bucket(verb, element, resource, allows, denies):
+    def may(*statements):
+        caller = user(from_minio(text(*statements)))
+        actions = (f"s3:{verb}ObjectAcl", f"s3:{verb}ObjectVersionAcl")
+        return {decide(caller, action, f"{ARN}box/k-logs/k", {}, None).allowed for action in actions}
+
+    statement = {"Effect": "Allow", "Action": f"s3:{verb}BucketPolicy", element: ARN + resource}
+    assert may(statement) == {allows}
+    assert may(rule("s3:*"), statement | {"Effect": "Deny"}) == {not denies}
+
+
+def test_a_deny_of_all_other_actions_on_a_bucket_covers_the_acls_of_its_objects():
+    others = {"Effect": "Deny", "NotAction": "s3:ListBucket", "Resource": ARN + "box"}
+    caller = user(from_minio(text(rule("s3:GetBucketPolicy"), others)))
+    assert not decide(caller, "s3:GetObjectAcl", f"{ARN}box/k", {}, None).allowed
+
+
+def test_actions_on_versions_and_acls_keep_their_meaning_in_aws():
+    caller = user(from_minio(text(rule("s3:DeleteObjectVersion s3:Get*", "box/k*"))))
+    actions = ("s3:DeleteObjectVersion", "s3:GetObjectAcl", "s3:DeleteObject")
+    assert [decide(caller, one, f"{ARN}box/k", {}, None).allowed for one in actions] == [True, True, False]
+
+
 def test_a_forced_delete_can_be_denied_alone():
     stored = from_minio(text(rule("s3:DeleteBucket"), rule("s3:ForceDeleteBucket", Effect="Deny")))
     assert allowed(user(stored)) == {"remove"}
