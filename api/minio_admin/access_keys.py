@@ -90,6 +90,9 @@ async def add(admin: AdminRequest, external: ExternalUser | None = None) -> obje
         policy=await _policy(admin, new.policy, if_bare=DISABLING_POLICY) or "",
     )
     if parent == admin.root_key:
+        if (new.target_user or admin.call.principal.kind != "root") and await admin.find("user", parent):
+            advice = "Use `trilith key add` for the user, or rename one of them"
+            raise Refused("InvalidArgument", f"{parent!r} is the name of both the root user and another user. {advice}")
         found = await admin.find("user", user)
         is_left_over = found is not None and found.entity.path == OF_ROOT  # by a call that failed
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:

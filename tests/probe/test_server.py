@@ -82,6 +82,20 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(fo
         assert Http(Access(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
 
 
+def test_root_cannot_be_renamed_to_the_access_key_of_a_user(folder):
+    with server(folder):
+        key = json.loads(command(folder, "user", "add", "app", "--json"))
+    variables = os.environ | {"MINIO_ROOT_USER": key["access_key"], "MINIO_ROOT_PASSWORD": "first-secret"}
+    for _ in range(2):
+        line = [*TRILITH, "server", folder, "--address", f"127.0.0.1:{free_ports(1)[0]}"]
+        done = subprocess.run(line, env=variables, capture_output=True, text=True, timeout=300, check=False)
+        assert (done.returncode, "an access key of the user 'app'" in done.stderr) == (1, True), done.stderr
+    with server(folder, user="app"):
+        block_until((folder / ENDPOINTS_FILE).exists)
+        user = Http(Access(read_endpoints(folder).object, key["access_key"], key["secret_key"]))
+        assert user.s3("GET", "/").status == 200
+
+
 def test_the_next_request_after_a_setting_is_served_with_it(folder):
     with server(folder / "data", DEFAULT_BUCKETS="files") as http:
         block_until((folder / "data" / ENDPOINTS_FILE).exists)

@@ -32,7 +32,13 @@ from api.cli.minio_server.folders import (
     serve_as_owner,
     server_shape,
 )
-from api.cli.minio_server.steps import add_named_key, encrypt_buckets, make_buckets, store_targets
+from api.cli.minio_server.steps import (
+    add_named_key,
+    encrypt_buckets,
+    make_buckets,
+    refuse_taken_root_key,
+    store_targets,
+)
 from api.cli.options import apis_option, copies_option
 from api.cli.output import say
 from api.client.endpoint import directory_of
@@ -144,7 +150,7 @@ def server(
         folders.refresh(trusts_base=True)
         empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
-        steps.insert(0, partial(make_buckets, buckets, empty))
+        steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
         steps += [partial(apply_at_start, apply_file)] if apply_file else []
         hand_over(variables)
         run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)

@@ -1,5 +1,6 @@
 """What `trilith server` creates as soon as its cluster takes writes (`api.cli.local.foreground.Step`)."""
 
+import json
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +13,23 @@ from api.client.http import Client
 from api.minio_config.targets import Target
 from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
+from cluster.identity import read_credentials
 from cluster.local.endpoints import Endpoints
+
+
+def refuse_taken_root_key(config: Config, endpoints: Endpoints) -> None:
+    """A renamed root would hide a user's access key of the same name. Raises Refused (KeyExists), TrilithError."""
+    root = read_credentials(config.path(config.identity.credentials))
+    after: str | None = "" if root.account else None
+    with Client(local(config, endpoints.operator)) as client:
+        while after is not None:
+            page = json.loads(client.call("GET", "/users", query={"after": after}).body())
+            for user in page["users"]:
+                if root.access_key in user["access_keys"]:
+                    cause = f"the root user cannot be {root.access_key!r}, an access key of the user {user['name']!r}"
+                    advice = "Start with another MINIO_ROOT_USER; to use this name, then remove that key first"
+                    raise Refused("KeyExists", f"{cause}. {advice}")
+            after = page.get("next")
 
 
 def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
