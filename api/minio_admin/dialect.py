@@ -21,6 +21,7 @@ from api.access.keyring import KnownKey
 from api.access.principal import common_facts
 from api.data.buffers import BufferPool
 from api.http.messages import Request, Response
+from api.http.timestamps import iso_time
 from api.iam.dialect import BODY_BYTES_MAX
 from api.minio_admin.actions import call_facts
 from api.minio_admin.encryption import Cipher
@@ -42,6 +43,7 @@ _CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
 _METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
 _PROVIDER = re.compile(r"(idp-config/\w+)/(.+)")
 _EMPTY_REGION = "//s3/aws4_request"
+_TRACE_OF_SYSTEM = 1  # the type of a record that needs no fields of HTTP
 _JSON = ("content-type", "application/json")
 
 _ERRORS = {
@@ -155,7 +157,10 @@ class AdminDialect:
         if route is None:
             command = next((command for part, command in _COMMANDS.items() if part in name), "status")
             advice = f"Use `trilith {command}` instead; `trilith --help` lists all commands."
-            raise Refused("NotImplemented", f"This server does not have this call of MinIO's admin API. {advice}")
+            message = f"This server does not have this call of MinIO's admin API. {advice}"
+            if name == "trace" and "madmin-go" in request.headers.get("user-agent", ""):
+                return self._refused_trace(message)
+            raise Refused("NotImplemented", message)
         request.notes.operation = request.notes.action = f"minio:{name}"
         key, request = await self._authenticate(request)
         services = self._parts.iam
@@ -177,6 +182,13 @@ class AdminDialect:
         if route.encrypts:
             data = await self._cipher.encrypt(key.secret, data)
         return Response(route.status, (_JSON,), data, length=len(data))
+
+    def _refused_trace(self, message: str) -> Response:
+        """`mc` discards the body of each error of this call, also of MinIO's. It prints a record, and fails at the end
+        of the stream."""
+        record = {"type": _TRACE_OF_SYSTEM, "time": iso_time(int(self._parts.iam.now() * 1000)), "funcname": message}
+        body, code = msgspec.json.encode(record), "NotImplemented"
+        return Response(200, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
     async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
         """The key, and the request with a body that is verified while it is read."""

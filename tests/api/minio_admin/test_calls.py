@@ -243,6 +243,23 @@ async def test_like_minio_users_have_their_own_keys_and_calls_may_name_a_region(
         await ann.service_account(expiration=iso_time(int(time.time() + 3000) * 1000))
 
 
+async def test_a_key_for_a_user_with_the_name_of_root_is_no_key_of_root():
+    async with running_cluster() as cluster:
+        root = Admin(cluster)
+        body = json.dumps({"name": ACCESS, "own_account": False}).encode()
+        assert (await cluster.call("POST", "/users", body, app=cluster.apps.operator)).status == 201
+        refusal = await root("PUT add-service-account", {"targetUser": ACCESS}, 400)
+        assert "both the root user and another user" in refusal["Message"]
+        assert await (await root.service_account()).may("PUT")
+
+
+async def test_mc_gets_the_refusal_of_a_trace_as_a_record():
+    async with running_cluster(chunkds=0, s3=S3Config(like_minio=True)) as cluster:
+        for agent, status, field in (("MinIO (linux) madmin-go/3 mc/1", 200, "funcname"), ("curl", 501, "Message")):
+            answer = await cluster.call("GET", "/minio/admin/v3/trace", headers={"user-agent": agent}, key=None)
+            assert (answer.status, "`trilith trace`" in answer.json[field]) == (status, True)
+
+
 async def test_the_members_of_a_disabled_group_may_do_nothing():
     async with running_cluster() as cluster:
         root = Admin(cluster)
