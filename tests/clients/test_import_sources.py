@@ -50,6 +50,7 @@ class Move:
 
     def __init__(self, other, source, here, monkeypatch):
         self.other, self.source, self.here, self._monkeypatch = other, source, here, monkeypatch
+        self.exit_code = 0
         self.bucket, self.expected, self.versioned = new_name("move"), {}, False
         source.call("PUT", path_of(self.bucket)).body()
 
@@ -75,7 +76,7 @@ class Move:
     def run(self, *options):
         line = [self.other.access.endpoint, self.bucket, "--json", "--endpoint", self.here._access.endpoint, *options]
         done = CliRunner().invoke(main, ["import", "s3", *line])
-        assert done.exit_code == 0, (done.output, done.exception)
+        assert done.exit_code == self.exit_code, (done.output, done.exception)
         return json.loads(done.stdout)
 
     def follow(self):
@@ -161,6 +162,7 @@ def test_versions_are_copied_and_followed(move, monkeypatch, page_keys):
     for key in ("a", "photos/x") if skips else ("a", "photos/x", "photos-1", "z!"):
         move.delete(key)
     move.put("a", b"")
+    move.exit_code = 8 if skips else 0
     move.run()
     move.check()
     for key in ("a", "photos/y/z", "z!"):
@@ -185,6 +187,7 @@ def test_a_key_that_may_only_list_and_read_is_enough(move, monkeypatch):
         mc(move.other, "admin", "policy", "create", "old", "reading", "policy")
         mc(move.other, "admin", "user", "add", "old", READER, SECRET)
         mc(move.other, "admin", "policy", "attach", "old", "reading", "--user", READER)
+        move.exit_code = 8  # this key cannot search for hidden keys
     move.fill()
     monkeypatch.setenv("SOURCE_ACCESS_KEY_ID", READER)
     move.run()

@@ -198,6 +198,7 @@ class Import:
         if is_enabled:
             switch("Suspended")
         self.report.hides_versions |= inventory.hides_versions
+        self.report.is_partial |= inventory.is_partial
         self.report.settings += inventory.notes + findings.notes
         self.report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
         if not inventory.notes and not inventory.damaged.count:

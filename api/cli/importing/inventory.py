@@ -59,6 +59,7 @@ class Inventory(Scratch):
 
     `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
     the source did not show. `hides_versions` means that the bucket may have versions that are not in the inventory.
+    `is_partial` means the same, except that a bucket counts as unversioned if the key may learn nothing about versions.
     `damaged` names the keys with versions that the source cannot read.
     """
 
@@ -68,7 +69,7 @@ class Inventory(Scratch):
         self.only = only
         self.bucket = bucket
         self.notes: list[str] = []
-        self.hides_versions = False
+        self.hides_versions = self.is_partial = False
         self.damaged = Names()
         self._count = 0
         self._is_ordered = True
@@ -149,7 +150,7 @@ class Inventory(Scratch):
         if self.hides_versions and state:
             # With versioning here, deleting a copy would bring back the copy that it replaced.
             self.notes.append(f"{self.bucket}: versioning: it is {state} at the source; enable it after the move")
-            state = ""
+            state, self.is_partial = "", True
         self.state = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is not list_objects
         if is_direct:
@@ -213,7 +214,7 @@ class Inventory(Scratch):
             if not _is_answer(error):
                 raise
             if status_of(error) != "501":  # the layout of plain files lacks the call, and cannot have such keys
-                self.hides_versions = True
+                self.hides_versions = self.is_partial = True
                 self.notes.append(
                     f"{self.bucket}: keys such as a/b below an object a, if there are any: MinIO does not list them, "
                     f"and the search for them, which needs the right admin:InspectData, fails with {error.code}"
@@ -246,7 +247,7 @@ class Inventory(Scratch):
         for key, seen in self:
             if len(found := versions_of(client, self.bucket, key)) >= len(seen) and found != seen:
                 self._replace(key, found)
-        self.hides_versions = True
+        self.hides_versions = self.is_partial = True
         self.notes.append(f"{self.bucket}: versions of deleted objects, if the source leaves them out of its listing")
 
     def _replace(self, key: str, versions: Sequence[Version]) -> None:

@@ -35,9 +35,9 @@ def import_and_print(
 
 
 def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
-    """Print the report. Exits with INCOMPLETE if an object is not copied."""
+    """Print the report. Exits with INCOMPLETE if an object is not copied, or the source may hide one."""
     print_report(report, as_json=as_json, more=more)
-    if not report.is_complete:
+    if not report.is_complete or report.is_partial:
         raise SystemExit(CommandExit.INCOMPLETE)
 
 
@@ -129,6 +129,8 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
     count = report.count
     others = f", and {count.surplus:,} others" if count.surplus else ""
     click.echo(f"this cluster has {count.present:,} of the {count.source:,} objects that the source lists{others}")
+    if report.is_partial:
+        click.echo("the copy may be incomplete, because the source does not list everything")
     if report.read_twice:
         click.echo(
             f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "

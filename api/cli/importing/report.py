@@ -81,6 +81,7 @@ _OF_A_PASS = (
     "settings",
     "count",
     "hides_versions",
+    "is_partial",
 )
 
 
@@ -109,7 +110,7 @@ class Report:
         self.conflicts = Names()
         self.settings: list[str] = []
         self.count = Count()
-        self.hides_versions = False
+        self.hides_versions = self.is_partial = False
 
     @contextlib.contextmanager
     def restoring(self) -> Iterator[None]:

@@ -136,7 +136,7 @@ def test_versions_that_a_listing_skips_between_pages_are_found_by_their_keys(her
         return (200, xml.document("ListVersionsResult", shown), {}) if "versions" in asked.query else None
 
     with odd_source({key: stored(b"1") for key in ("b", "a/", "a/x")}, instead=instead) as source:
-        assert imported(source, here)["copied"] == 4
+        assert imported(source, here, exit_code=8)["copied"] == 4
         assert "the source may have more versions" in followed(source, here, monkeypatch)
 
 
@@ -153,6 +153,23 @@ def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
         assert followed(source, here, monkeypatch).startswith("all objects copied, and 1 more are in this cluster")
         objects.clear()
         assert "2 more are in this cluster" in followed(source, here, monkeypatch)
+
+
+@with_cluster
+def test_an_import_is_incomplete_if_minio_refuses_the_search_for_hidden_keys(here, monkeypatch):
+    monkeypatch.setattr("api.cli.importing.inventory.is_minio", lambda *_: True)
+
+    def instead(asked):
+        if "tagging" in asked.query:
+            return 200, xml.document("Tagging", [xml.group("TagSet")]), {}
+        return refusal(status, "Refused") if asked.key == "admin/v3/inspect-data" else None
+
+    with odd_source({"a": stored(b"1")}, instead=instead) as source:
+        status = 403
+        found = imported(source, here, exit_code=8)
+        assert (found["present"], found["failed"], "admin:InspectData" in found["not_copied"][0]) == (1, 0, True)
+        status = 501  # the layout of plain files hides nothing
+        imported(source, here)
 
 
 @with_cluster
@@ -179,7 +196,7 @@ def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here,
 
     objects = {"a": stored(b"1"), "b": stored(b"1")}
     with odd_source(objects, instead=instead) as source:
-        assert "versioning: it is Enabled" in str(imported(source, here)["not_copied"])
+        assert "versioning: it is Enabled" in str(imported(source, here, exit_code=8)["not_copied"])
         objects["a"] = stored(b"2")
         followed(source, here, monkeypatch)
         del objects["a"]
