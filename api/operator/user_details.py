@@ -1,6 +1,7 @@
 """Describes the rights of users in a few words, and their access keys with expiry and last use."""
 
 from api.access.call import Call
+from api.access.external import LDAP_PATH, is_stand_in, shown_in
 from api.access.rights import POLICY_NAME, Grant, rights_in
 from api.http.timestamps import iso_time
 from api.operations.commits import read
@@ -37,6 +38,10 @@ async def read_details(
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
             rights = (*map(_in_words, found.policies), *limit)
             grants = _own_grants(found.policies)
+    if is_stand_in(user.name):  # the person has rights without a key, and gets policies that are not stored here
+        source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
+        own = rights or (("its attached policies",) if user.attached else ())
+        rights = (f"what the {source} gives {shown_in(user.path)}", *own)
     return rights, tuple(keys), grants
 
 

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import click
 
+from api.access.external import is_stand_in
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import TEXT, operator_client, reaches_operator
 from api.cli.output import print_json, say
@@ -142,7 +143,8 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         for each in found:
             shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
             rights = "; ".join(each.rights or ()) or "no rights"
-            click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}  {each.arn}".rstrip()))
+            rights = f"stand-in: {rights}" if is_stand_in(each.name) else rights if each.keys else "no key"
+            click.echo(shown(f"{each.name}{shown_name}  {rights}  {each.arn}".rstrip()))
             if each.quota is not None:
                 click.echo(f"  {describe_quota(each.quota)}")
             if each.limits:

@@ -4,7 +4,10 @@ import json
 from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
+from api.access.external import stand_in_name, stand_in_path
+from api.cli.users.iam import Iam
 from cluster.config import FILE_NAME, dump
 from cluster.local.endpoints import Endpoints, write_endpoints
 from tests.api.cli.served import NO_KEYS, Trilith
@@ -52,6 +55,20 @@ async def test_a_user_gets_rights_later_and_keeps_its_key(tmp_path):
         await ben("ls", "bens")
         assert (await trilith("key", "ls", "ann")).stdout.split()[:2] == ["ann", ann.environment["AWS_ACCESS_KEY_ID"]]
         await trilith("key", "list", "nobody", code=3)
+
+
+async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
+    name, path = stand_in_name(dn := "uid=bob,dc=example"), stand_in_path(dn)
+
+    def create():
+        with Iam(str(tmp_path), None) as iam:
+            iam.call("CreateUser", UserName=name, Path=path)
+
+    async with host(tmp_path) as (trilith, _):
+        await trio.to_thread.run_sync(create)
+        await trilith("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", name)
+        shown = (await trilith("user", "ls")).stdout
+        assert shown.startswith(f"{name}  stand-in: what the directory gives {dn}; its attached policies  arn:")
 
 
 @pytest.mark.exhaustive
