@@ -55,7 +55,15 @@ def add_user_in_group(root: Visitor) -> tuple[str, str]:
     root.page.get_by_role("dialog").get_by_text("policy ClusterReadOnly of group auditors").wait_for()
     look(root, "user")
     root.go("groups?group=auditors")
+    root.press("Disable")
+    root.finish("Disable the group", "Disable")
+    root.see("Its members may do nothing")
     look(root, "group")
+    root.go("users?show=ben")
+    root.page.get_by_role("dialog").get_by_text("policy DisabledGroup of group auditors").wait_for()
+    root.go("groups?group=auditors")
+    root.press("Enable")
+    root.see("Its members have its rights")
     return key
 
 

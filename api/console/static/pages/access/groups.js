@@ -3,12 +3,16 @@
 import { html, useState } from "../../vendor/preact.js";
 import { all, call, iam, may } from "../../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
-import { Waiting, useLoaded } from "../../parts/fields.js";
+import { Badge, Waiting, useLoaded } from "../../parts/fields.js";
 import { Icon } from "../../parts/icons.js";
+import { failed, notify } from "../../parts/notices.js";
 import { go, to } from "../../parts/route.js";
 import { Members, Policies } from "./attached.js";
 
 const SESSION_S = 43200; // the longest that a role allows
+// The inline policy of a disabled group, as in `api/access/rights.py`.
+const DISABLED = "DisabledGroup";
+const DISABLING_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}';
 
 const Name = () => html`
   <label>Name<input name="name" required maxlength="64" pattern="[A-Za-z0-9+=,.@_\\-]+" title="Letters, digits and + = , . @ _ -" autocapitalize="off" spellcheck="false" autofocus /></label>
@@ -70,6 +74,30 @@ function NewRole({ session, issuers, onMade, onClose }) {
   `;
 }
 
+function State({ group: GroupName, mayChange }) {
+  const inline = useLoaded(() => all("ListGroupPolicies", "PolicyNames", { GroupName }), []);
+  const [isAsking, setAsking] = useState(false);
+  async function change(verb, more) {
+    await iam(`${verb}GroupPolicy`, { GroupName, PolicyName: DISABLED, ...more });
+    notify("The group is changed.");
+    inline.reload();
+  }
+  if (!inline.data) return null;
+  const isDisabled = inline.data.includes(DISABLED);
+  const toggle = () => (isDisabled ? change("Delete").catch(failed) : setAsking(true));
+  return html`
+    <section>
+      <h3>State ${mayChange && html`<button class="link" onClick=${toggle}>${isDisabled ? "Enable" : "Disable"}</button>`}</h3>
+      <p>${isDisabled ? html`<${Badge} kind="warn">disabled<//> Its members may do nothing.` : "Its members have its rights."}</p>
+    </section>
+    ${isAsking && html`
+      <${Confirm} title="Disable the group" action="Disable" onClose=${() => setAsking(false)} onSubmit=${() => change("Put", { PolicyDocument: DISABLING_POLICY })}>
+        The members of <strong>${GroupName}</strong> will be refused everything, also what their other policies allow.
+      <//>
+    `}
+  `;
+}
+
 function Details({ kind, entity, mayChange, onChange }) {
   const name = entity[`${kind}Name`];
   const word = kind.toLowerCase();
@@ -77,6 +105,7 @@ function Details({ kind, entity, mayChange, onChange }) {
   const close = () => go(["groups"]);
   return html`
     <${Dialog} side title=${name} onClose=${close}>
+      ${kind === "Group" && html`<${State} group=${name} mayChange=${mayChange} />`}
       <${Policies} kind=${kind} name=${name} mayChange=${mayChange} />
       ${kind === "Group" ? html`<${Members} group=${name} mayChange=${mayChange} />` : html`<${Trust} document=${entity.AssumeRolePolicyDocument} />`}
       ${mayChange && html`<footer><button class="danger" onClick=${() => setEnding(true)}><${Icon} name="trash" /> Delete the ${word}</button></footer>`}
