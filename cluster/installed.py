@@ -26,15 +26,19 @@ class _Guard:
     """An entry of `sys.meta_path` that finds no module itself."""
 
     def __init__(self, restart: Callable[[], NoReturn]) -> None:
-        self._restart = restart
+        self.restart = restart
+        self._times: dict[str, int] = {}
+        self.note_packages()
+
+    def note_packages(self) -> None:
         packages = {name for name in [*sys.modules] if "." not in name} - sys.stdlib_module_names
-        self._times = {name: found for name in packages if (found := _installed_at(name)) is not None}
+        self._times = {name: found for name in packages if (found := _installed_at(name)) is not None} | self._times
 
     def find_spec(self, name: str, _path: object, _target: object = None) -> None:
         if (package := name.partition(".")[0]) not in sys.stdlib_module_names:
             for one in (_OWN, package):
                 if (found := _installed_at(one)) is not None and self._times.setdefault(one, found) != found:
-                    self._restart()
+                    self.restart()
 
     def is_replaced(self) -> bool:
         return any(_installed_at(name) not in (None, found) for name, found in [*self._times.items()])
@@ -42,7 +46,17 @@ class _Guard:
 
 def is_replaced() -> bool:
     """Whether a new process would run another version than this process. False without `guard_imports`."""
-    return any(one.is_replaced() for one in sys.meta_path if isinstance(one, _Guard))
+    return any(one.is_replaced() for one in _guards())
+
+
+def note_packages() -> None:
+    """Let the guard know all imported packages, before forks inherit it."""
+    for one in _guards():
+        one.note_packages()
+
+
+def _guards() -> list[_Guard]:
+    return [one for one in sys.meta_path if isinstance(one, _Guard)]
 
 
 def _installed_at(package: str) -> int | None:
@@ -56,8 +70,12 @@ def _installed_at(package: str) -> int | None:
 
 def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
     """Call `restart`, in the importing thread, in place of an import that would mix versions. None ends that."""
-    others = [one for one in sys.meta_path if not isinstance(one, _Guard)]  # a fork has the guard of its parent
-    sys.meta_path[:] = [_Guard(restart), *others] if restart else others
+    if restart is None:
+        sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _Guard)]
+    elif inherited := _guards():  # in a fork, a look at all modules would copy the shared pages with their names
+        inherited[0].restart = restart
+    else:
+        sys.meta_path.insert(0, _Guard(restart))
 
 
 @contextmanager

@@ -16,10 +16,13 @@ from typing import NoReturn
 
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
+from cluster.installed import note_packages
 from cluster.process import READY_VARIABLE, end_with_parent, release_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 """An API process imports its further modules itself, while the members elect their leader."""
+
+_NAMES_AHEAD = 15_000  # an API process interns fewer further strings (measured)
 
 
 def prepare_forks() -> bool:
@@ -29,8 +32,11 @@ def prepare_forks() -> bool:
     try:
         for role in _SHARED_ROLES:
             _import_main(role)
+        importlib.import_module("setproctitle")
     except ImportError:  # the role then fails in its own process, with the reason in its log
         return False
+    note_packages()
+    _make_room_for_names()
     release_memory()
     return True
 
@@ -54,6 +60,13 @@ def as_fork(command: list[str], ready: int | None = None) -> Callable[[], None]:
             os._exit(code)
 
     return run
+
+
+def _make_room_for_names() -> None:
+    """Let Python's table of interned strings grow now if it is nearly full. Otherwise each process that goes on to
+    import modules or to parse paths builds a table of its own, of 2 MiB. A freed string still uses up its place."""
+    for number in range(_NAMES_AHEAD):
+        sys.intern(str(number))
 
 
 def _leave_parent(command: list[str], ready: int | None) -> None:

@@ -9,6 +9,7 @@
 """
 
 import math
+import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -27,6 +28,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import pack_setup, setup_stamp
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
+from cluster.work_folder import COPY_FILE
 from metaraft.journal.journal import Journal
 from metaraft.mirror.database_copy import copy_database
 from metaraft.mirror.drive import REMOVAL_S, Drive, device_of
@@ -221,11 +223,10 @@ class MirrorKeeper:
     async def _read_settings(self) -> None:
         membership = self._store.membership
         occasion = membership.index, trio.current_time() // RESOLVE_S
-        # Sealing the setup loads megabytes of modules, and a mirror beside its member is lost together with the setup.
-        has_mirror = any(one and self._distance(one.drive) for one in (self._job, self._current))
+        drives = [one.drive for one in (self._job, self._current) if one]
 
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
-            config, stamp = self._config, setup_stamp(self._config)
+            config, stamp, has_mirror = self._config, setup_stamp(self._config), any(map(self._needs_setup, drives))
             if stamp != self._stamp or (has_mirror and not self._setup):
                 with suppress(Refused, OSError):  # somebody is editing the file
                     if (found := load(Path(config.base, FILE_NAME))).cluster_id == config.cluster_id:
@@ -279,6 +280,12 @@ class MirrorKeeper:
     def _distance(self, drive: Drive) -> int:
         """0 for a disk beside the member's folder, 1 for one elsewhere on the member's drive, 2 for another drive."""
         return int(drive.resolved.parent != self._folder.parent) if self._is_shared(drive) else 2
+
+    def _needs_setup(self, drive: Drive) -> bool:
+        """Sealing the setup loads megabytes of modules. A mirror on the member's drive is lost together with the files
+        beside it: those of the member, or their copies in another folder of `trilith server`. Blocking."""
+        distance = self._distance(drive)
+        return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
 
     def _spare_bytes(self, drive: Drive) -> int:
         free_bytes = 0 if drive.facts is None else drive.facts.free_bytes

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from cluster.installed import ProgramReplaced, guard_imports
+from cluster.installed import ProgramReplaced, guard_imports, is_replaced, note_packages
 
 
 @pytest.mark.parametrize("install", [os.unlink, lambda file: os.utime(file, (1, 1))])
@@ -25,3 +25,15 @@ def test_a_late_import_from_a_replaced_package_restarts_the_process(tmp_path, mo
     importlib.import_module(f"{package.name}.early")
     with pytest.raises(ProgramReplaced):
         importlib.import_module(f"{package.name}.late")
+
+
+def test_a_fork_keeps_what_its_parent_knows_of_the_packages(tmp_path, monkeypatch):
+    (module := tmp_path / f"{tmp_path.name}.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
+    guard_imports(sys.exit)
+    importlib.import_module(module.stem)
+    note_packages()
+    os.utime(module, (1, 1))
+    guard_imports(sys.exit)
+    assert is_replaced()

@@ -37,6 +37,7 @@ from cluster.local.systemd import notify
 from cluster.local.takeover import outer_folder
 from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
+from cluster.process import release_memory
 
 READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
@@ -218,6 +219,7 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
     await take_steps(found)
     starting.unlink(missing_ok=True)
     _report(supervisor, found, config)
+    release_memory()
     while found is not None:
         await trio.sleep(_RECHECK_S)
         latest, _ = await _examine(supervisor, config, own.left_out)

@@ -5,6 +5,7 @@ import shutil
 import threading
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -18,6 +19,7 @@ from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.setup import unpack_setup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
+from cluster.work_folder import COPY_FILE
 from metaraft.backup.backup_file import verify
 from metaraft.journal.records import HEADER_BYTES
 from metaraft.mirror import drive, keeper, newer_state, verification
@@ -358,6 +360,18 @@ async def test_members_share_a_drive_until_there_are_more():
         host.add_disk(3)
         await until(disks, lambda found: found == ["chunk-1", "chunk-2", "chunk-3"])
         await until(lambda: all(len(mirror_folders(host.disk(number))) == 1 for number in (1, 2, 3)))
+
+
+@pytest.mark.parametrize(
+    ("device", "file", "is_needed"), [("own", COPY_FILE, False), ("own", "x", True), ("other", COPY_FILE, True)]
+)
+async def test_a_mirror_on_the_own_drive_needs_no_setup_beside_a_copy_of_the_settings(
+    tmp_path, device, file, is_needed
+):
+    (tmp_path / file).touch()
+    async with host_with(0) as host:
+        host.member.mirror._device = "own"
+        assert host.member.mirror._needs_setup(SimpleNamespace(device=device, resolved=tmp_path / "disk")) == is_needed
 
 
 async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror():
