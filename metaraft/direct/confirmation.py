@@ -54,9 +54,13 @@ class LocalMember(NamedTuple):
 @dataclass(slots=True)
 class Round:
     """`notices` is empty if the round has failed. With `queries`, the first notice is that of the member that has sent
-    the `answers`. Otherwise the first notices are those of the `members`, which are on this host."""
+    the `answers`. Otherwise the first notices are those of the `members`, which are on this host.
+
+    Notices older than `not_before` were too old when the round took them.
+    """
 
     leader: Channel | None = None
+    not_before: float = inf
     ended: trio.Event = field(default_factory=trio.Event)
     members: Sequence[LocalMember] = ()
     notices: list[Notice | None] = field(default_factory=list)
@@ -102,6 +106,7 @@ class Confirmation:
     def _begin(self, leader: Channel) -> None:
         current = self._running = self._next
         self._next, now = Round(), trio.current_time()
+        current.not_before = self._clock() - self._timeout_s
         members, notices = self._local()
         applied = max([notice.applied for notice in notices if notice], default=NOT_OFFERED)
         if now < self._paused_until:
@@ -149,7 +154,7 @@ class Confirmation:
             self._decide(current)
 
     def _decide(self, current: Round) -> None:
-        if leader_of_majority(current.notices, self._clock() - self._timeout_s) is not None:
+        if leader_of_majority(current.notices, current.not_before) is not None:
             self._end(current)
             return
         if followers := [channel for channel in self._asked if channel is not current.leader]:

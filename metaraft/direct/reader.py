@@ -128,11 +128,13 @@ class DirectReader:
             return None if leader is None else await self._ask_leader(leader, query, space, known)
         if kind in LOOKUPS and not any(one and has_applied(one, one.commit) for one in notices):
             return None
+        not_before = self._clock() - self._age_s_max
         if (self._needs_notices or not majority) and leader is not None:
             confirmed = self._prepared if prepared and self._prepared else self._confirmation.join(leader)[0]
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
-        not_before = self._clock() - self._age_s_max
+            # The listings of a round run one after the other, so the notices age meanwhile.
+            not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
         if type(query) is GetObject:
             at = readable_member(notices, len(members), query.key, not_before)
             return None if at is None else await self._run(members[at], notices[at], self._get, query, space, known)

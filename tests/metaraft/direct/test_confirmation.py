@@ -19,6 +19,7 @@ from metaraft.direct.notices import (
     answers_hold,
     encode_keys,
     encode_notice,
+    read_index,
     readable_member,
 )
 from metaraft.protocol.messages import Method
@@ -83,6 +84,17 @@ async def test_a_local_member_that_hangs_or_is_cut_off_does_not_cost_each_read_a
     leader = Member(LEADER)
     assert not any(await reads(Member(FOLLOWER._replace(**useless)), [leader], leader, [0] * 10))
     assert leader.calls == 1
+
+
+async def test_a_notice_does_not_expire_while_its_round_runs():
+    now, leader = 10.0, Member(LEADER)
+    local = [LocalMember(Member(FOLLOWER), None, None, None)]
+    confirmation = Confirmation(lambda: (local, [FOLLOWER._replace(at=9.72)]), 0.3, lambda: now)
+    confirmation.channels.append(leader)
+    found, _ = confirmation.join(leader)
+    now += 0.1
+    await found.ended.wait()
+    assert read_index(found.notices, found.not_before) == LEADER.commit
 
 
 async def test_writes_that_the_database_lacks_do_not_pause_the_rounds(autojump_clock):
