@@ -29,6 +29,7 @@ from chaos.bench import (
     fairness,
     hosts,
     large_database,
+    leader,
     listings,
     mirrors,
     notifications,
@@ -531,12 +532,22 @@ def measure_overload(seconds: float) -> None:
         trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
 
 
-@click.command("fairness")
-@click.option(
+def _source_tree(_context: click.Context, _option: click.Parameter, folder: Path | None) -> Path | None:
+    if folder is not None and not (folder / "trilith.py").is_file():
+        raise click.UsageError(f"{folder} is no source tree of Trilith")
+    return folder
+
+
+_release_option = click.option(
     "--release",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    callback=_source_tree,
     help="The source tree of another release to compare with.",
 )
+
+
+@click.command("fairness")
+@_release_option
 @click.option(
     "--busy", type=click.Choice(fairness.LOADS), multiple=True, help="What the busy user does (default: all)."
 )
@@ -547,11 +558,20 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
 
     Exits with 1 if that client is refused, or if its p99 is over a fifth of its p99 on the other release.
     """
-    if release is not None and not (release / "trilith.py").is_file():
-        raise click.UsageError(f"{release} is no source tree of Trilith")
     with _temporary_folder(None) as folder:
         is_fair = trio.run(fairness.run, folder, release, busy or fairness.LOADS, connections, seconds, click.echo)
     sys.exit(0 if is_fair else 1)
+
+
+@click.command("leader")
+@_release_option
+@click.option("--seconds", type=_SECONDS, default=3.0, show_default=True, help="Length of each scenario.")
+@reporting_errors()
+def measure_leader(release: Path | None, seconds: float) -> None:
+    """Measure what a PUT and a listing cost the leader, and a range of a large object. Needs root."""
+    quiet()
+    with _temporary_folder(None) as folder:
+        leader.run(folder, release, seconds, click.echo)
 
 
 @click.command("listings")
@@ -631,6 +651,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_snapshots,
     measure_overload,
     measure_fairness,
+    measure_leader,
     measure_replacement,
     measure_listings,
     measure_access_checks,
