@@ -249,6 +249,7 @@ async def test_a_listing_has_the_last_write_and_the_leader_does_not_run_it(monke
             here.add(f"meta-{leader if role == 'leader' else leader % 3 + 1}")
             await until(lambda: world.reader._members)
         channel = world.client.channel(leader)
+        await until(lambda: world.reader.read(ListObjects("b"), DEFAULT_SPACE, 0, channel))  # a new database lags
         for size in range(1, 41):
             await world.write(bytes(size))
             if found := await world.reader.read(ListObjects("b"), DEFAULT_SPACE, 0, channel):
