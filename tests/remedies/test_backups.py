@@ -184,3 +184,10 @@ def test_a_server_is_started_on_an_unfinished_restore(site):
     site.launch(site.servers[0])
     site.follow()
     check_server(site, body, 4)
+
+
+@pytest.mark.simulated
+def test_a_restore_onto_more_drives_says_how_to_get_more_copies():
+    _, _, restore = lose_server(site := Site(), 1)
+    further = [site.new_drive(name).folder for name in "xy"]
+    assert "`trilith settings set copies=3`" in site.run(*restore[:5], *further, *restore[5:])

@@ -70,7 +70,11 @@ class FullRestore:
         for parent in folder.parents:  # an earlier attempt began before the folder existed
             remove_abandoned_scratch(parent)
         if not (folder / FILE_NAME).exists():
-            self._create()
+            try:
+                self._create()
+            except KeyboardInterrupt:
+                say("The restore is not finished. The same command continues it")
+                raise
         run = restored_run(folder)
         if not restoring_from(folder):
             advice = f"`trilith backup check {where} --repair --from {self._source}` brings back its lost chunks"
@@ -170,6 +174,12 @@ class FullRestore:
             say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
         if report.thin:
             say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
+        if config.copies == 1 < len(config.chunkd) and not config.coded:
+            copies = min(3, len(config.chunkd))
+            commands = (
+                f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
+            )
+            say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
         if not self.is_server:
             say(f"`trilith status {shlex.quote(str(self.folder))}` shows what the objects survive, and what is paused")
 
