@@ -1,5 +1,6 @@
 """What reaches the webhook of a whole cluster, and when. Also the logs and the advice of such a cluster."""
 
+import posix
 import time
 
 import pytest
@@ -117,6 +118,18 @@ def test_a_joining_host_gets_no_command_and_a_slow_link_is_told_from_a_slow_driv
     drive, link = advice()
     assert "a member needs an SSD" in drive
     assert f"to {site.servers[2].host.address} is slow" in link
+
+
+def test_a_missing_folder_gets_one_advice_which_works():
+    (site := Site()).start(drives=4)
+    site.put("k")
+    (drive := site.servers[0].drives[1]).erase()
+    posix.rmdir(drive.folder)
+    wait(site.status, lambda found: not any(one["up"] for one in found["members"] if one["name"] == "meta-2"))
+    found = wait(site.status, lambda found: "or an empty one there" in str(found["reasons"]))
+    assert not [one for one in found["findings"] if "is down" in one["text"] or "replace" in one["command"]]
+    posix.mkdir(drive.folder)
+    site.wait_ok()
 
 
 def test_a_refilled_folder_gets_no_command_and_a_frozen_disk_does_not_count():

@@ -14,7 +14,7 @@ class _Found(msgspec.Struct, array_like=True):
     severity: Severity
     text: str
     words: list[str]
-    refilled: list[str] = []
+    covered: list[str] = []
 
 
 def read(survey: Survey, report: Report) -> None:
@@ -23,4 +23,4 @@ def read(survey: Survey, report: Report) -> None:
         data = (survey.config.place(survey.config.run) / FINDINGS_FILE).read_bytes()
         for one in msgspec.json.decode(data, type=list[_Found]):
             report.add(one.severity, one.text, *one.words)
-            survey.covered.update(one.refilled)
+            survey.covered.update(one.covered)

@@ -159,7 +159,7 @@ class Care:
             shown, self._shown = self._shown or [], findings
             with suppress(OSError):
                 (run / FINDINGS_FILE).unlink(missing_ok=True)
-                if rows := [(*one, self._refilled(one)) for one in findings]:
+                if rows := [(*one, self._covered(one)) for one in findings]:
                     (run / FINDINGS_FILE).write_bytes(msgspec.json.encode(rows))
             for _, text, words in (one for one in findings if one not in shown):
                 with suppress(OSError):  # the terminal was closed
@@ -167,13 +167,14 @@ class Care:
 
     # ---- replacements
 
-    def _refilled(self, finding: Finding) -> list[str]:
-        """The nodes of the folder whose filling a finding reports. The status advises no command for them."""
-        folder_of = self._folders.folder_of
-        filled = [
+    def _covered(self, finding: Finding) -> list[str]:
+        """The nodes of the folder that a finding reports as missing or being filled. They need no command."""
+        folders, folder_of = self._folders, self._folders.folder_of
+        found = [
             folder_of(name) for name, one in self._replacing.items() if one is finding and not self._failures[name]
         ]
-        return [child.name for child in self._supervisor.children if folder_of(child.name) in filled]
+        found += [one for one in folders.folders if one.is_missing and folders.problem_of(one) == finding]
+        return [child.name for child in self._supervisor.children if folder_of(child.name) in found]
 
     def _suspects(self) -> list[Child]:
         """The nodes on working drives that have given up, or whose process has not been examined since its start."""

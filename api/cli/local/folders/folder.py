@@ -126,11 +126,15 @@ class Folder:
         return self.reading.hangs or self.writing.hangs
 
     @property
+    def is_missing(self) -> bool:
+        return isinstance(self.reading.error, FileNotFoundError)
+
+    @property
     def problem(self) -> str:
         """Why the folder does not work, as the end of a sentence; empty if it does."""
         if self.hangs:
             return "hangs" if self.reading.hangs else "takes no writes, because its drive hangs or is frozen"
-        if isinstance(self.reading.error, FileNotFoundError):
+        if self.is_missing:
             return "is missing"
         for error, verb in ((self.reading.error, "read"), (self.writing.error, "written")):
             if error is not None:

@@ -146,7 +146,7 @@ class FolderSet(ExitStack):
         for one in self.folders:
             disks = [node.name for node in self._config.chunkd if self.folder_of(node.name) is one]
             if one.problem:
-                found.append(("degraded", f"the folder {one.path} {one.problem}", ()))
+                found.append(self.problem_of(one))
             elif one.look.cluster_id not in ("", self._config.cluster_id):
                 found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
             elif one not in self.own and disks:
@@ -161,6 +161,11 @@ class FolderSet(ExitStack):
         if absent and not any(one.reading.hangs for one in self.folders):
             found.append(("degraded", f"none of the given folders has {', '.join(absent)}", ()))
         return [*found, *(("advice", text, ()) for text in self._notes)]
+
+    def problem_of(self, folder: Folder) -> Finding:
+        """The finding about a folder that does not work."""
+        advice = ". Mount its drive again, or an empty one there" * (folder.is_missing and len(self.folders) > 1)
+        return "degraded", f"the folder {folder.path} {folder.problem}{advice}", ()
 
     def recovery(self) -> str:
         """The command that makes a cluster from what is left in the folders. Does not block."""
