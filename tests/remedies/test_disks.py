@@ -205,6 +205,8 @@ def test_the_repair_hangs(site):
 @mends("repair", "did not answer in time", "check")
 def test_a_daemon_does_not_say_which_chunks_it_has(site):
     start(site)
+    for number in range(8):  # a single chunk may move away from that disk
+        site.put(f"more-{number}")
     site.fail_in("chunk-3", Store, "have", Unavailable("Timeout", "the drive is slow"))
     site.run("disk", "add", new_folder(site))
     assert "chunk-3" in site.follow(code=5)
