@@ -15,8 +15,8 @@ from chaos.sim.simulate_whole import Request, Result
 LAST = 40
 """Lines that are shown before a violation."""
 
-_REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"(?=(, ?"(time|level|part|node|role)": ?"[^"]*")*})')
-"""The last fields of a log line. Their order depends on addresses in memory."""
+_REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"')
+"""Fields after the event of a log line. Their order depends on addresses in memory."""
 
 
 def name_of(process: Process) -> str:
@@ -37,7 +37,8 @@ class Transcript:
 
     def note(self, text: str, process: Process | None = None) -> None:
         process = process or WORLD.process
-        text = _REDUNDANT.sub("", text).replace(f"{Path.cwd()}/", "")
+        head, event, tail = text.partition('"event":')
+        text = (head + event + _REDUNDANT.sub("", tail)).replace(f"{Path.cwd()}/", "")
         line = f"{WORLD.now:10.6f} {process.host.name:7} {name_of(process):9} {text}"
         self._digest.update(line.encode())
         self._last.append(line)

@@ -56,6 +56,12 @@ def test_fresh_seeds_of_all_layouts_pass_and_repeat_in_another_process():
 
 
 @pytest.mark.exhaustive
+def test_a_seed_with_an_extra_process_repeats_in_other_processes():
+    request = Request(1002, seconds=4, choices=(ONE_FOLDER, "busy"))
+    assert len({result.digest for _ in range(4) for _, result in simulate([request])}) == 1
+
+
+@pytest.mark.exhaustive
 def test_a_violation_prints_the_command_that_repeats_it():
     words = ["whole", "--seeds=1", "--seconds=1", f"--with={ONE_FOLDER}", "--with=recovery"]
     first = CliRunner().invoke(main, [*words, "--mutant", "lets a mirror fall behind"])
