@@ -7,6 +7,7 @@ import trio
 
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import ClientSite
+from cluster.config import FILE_NAME
 
 PAUSE_S = 15.0
 """The time between two runs (chosen: longer than garbage needs to be deleted)."""
@@ -39,6 +40,8 @@ class Backups:
     async def _settle(self) -> None:
         """After the faults, make the run that the status asks for after a failed one. First verify every byte of the
         runs that are kept, because that run would send what they lack."""
+        while not (self._site.directory / FILE_NAME).exists():  # noqa: ASYNC110 - an emptied host joins again
+            await trio.sleep(1)
         code, listed = await self._site.run_command("backup", "list", *self._place)
         if code and self._whole:
             self._site.violation(f"the backups cannot be listed: {listed.decode()}")
