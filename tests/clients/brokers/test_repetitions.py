@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import pytest
@@ -85,9 +85,6 @@ async def test_a_missing_permission_in_nats_is_named(nats):
 async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, monkeypatch, had_stream):
     monkeypatch.setattr("api.events.senders.nats.BROKER_WAIT_S", 3.0)
     tls = tls_context(nats.ca, nats.destination.certificate)
-    stream = await trio.open_tcp_stream("127.0.0.1", nats.port)
-    await stream.receive_some()
-    reader = trio.SSLStream(stream, tls, server_hostname="127.0.0.1")
 
     async def received(lines=""):
         await reader.send_all(f"{lines}PING\r\n".encode())
@@ -96,11 +93,14 @@ async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, mon
             data += await reader.receive_some()
         return data.count(b"MSG events ")
 
-    async with stream, notifying(nats, one=nats.url) as site:
+    async with notifying(nats, one=nats.url) as site, AsyncExitStack() as opened:
         if had_stream:
             await write(site, "before", 1)
             await until(partial(copies, nats, ["before0"]), lambda found: found == [1])
         await trio.to_thread.run_sync(nats.with_stream, lambda streams: streams.delete_stream("events"))
+        stream = await opened.enter_async_context(await trio.open_tcp_stream("127.0.0.1", nats.port))
+        await stream.receive_some()
+        reader = trio.SSLStream(stream, tls, server_hostname="127.0.0.1")
         await received(f"CONNECT {json.dumps({'user': USER, 'pass': PASSWORD})}\r\nSUB events 1\r\n")
         keys = await write(site, "k", 1)
         await site.delivery(lambda one: "no stream of JetStream takes" in (one.get("error") or ""))
