@@ -42,6 +42,9 @@ class Lock:
         if self._waiters:
             WORLD.wake_all(self._waiters)
 
+    def __hash__(self) -> int:
+        return numbered(self)  # the default would let addresses in memory decide the order of a set of locks
+
     def locked(self) -> bool:
         return self.holder is not None
 
