@@ -68,7 +68,8 @@ FOUNDING_LEVEL = 5
 
 DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
-_DISK_FOLDERS = ("space-*/??", "space-*", "temp", "quarantine", "trash")  # of `chunkd.store.layout.prepare`
+_DISK_FOLDERS = ("space-*/??", "space-*", "temp/space-*/??", "temp/space-*", "temp", "quarantine", "trash")
+"""What `chunkd.store.layout.prepare` creates, inner folders first."""
 _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
 
 

@@ -3,12 +3,14 @@
 import os
 import stat
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from chunkd.store import layout
 from cluster.config import FILE_NAME, TcpAddress, address, load
+from cluster.disk import Disk
 from cluster.errors import Refused
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.limits import UNIX_PATH_BYTES_MAX
@@ -22,6 +24,22 @@ DRAFT = f".{FILE_NAME}.draft"
 
 def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
+
+
+class DyingDisk(Disk):
+    """Ends the process before the change with the number `last`."""
+
+    def __init__(self, last):
+        super().__init__()
+        self.changes = 0
+        for name in ("make_new_directory", "create", "write", "rename"):
+            setattr(self, name, partial(self._change, last, getattr(self, name)))
+
+    def _change(self, last, change, *given):
+        if self.changes == last:
+            raise SystemExit
+        self.changes += 1
+        return change(*given)
 
 
 @pytest.mark.probe
@@ -86,6 +104,20 @@ def test_interrupted_start_on_several_drives_leaves_only_the_files_of_others(tmp
         with pytest.raises(SystemExit):
             create(tmp_path / "a", shape)
         assert [file.name for disk in disks for file in disk.rglob("*")] == ["trash", "foreign"]
+
+
+def test_a_disk_is_empty_again_wherever_its_preparation_was_interrupted(tmp_path, monkeypatch) -> None:
+    disk = tmp_path / "chunk-1"
+    layout.prepare(tmp_path / "counted", "cluster", "disk", disk=(counted := DyingDisk(-1)))
+
+    def interrupted(last, _draft, config, *_, **__):
+        layout.prepare(disk, config.cluster_id, config.chunkd[0].disk_id, disk=DyingDisk(last))
+
+    for last in (*range(8), *range(counted.changes - 12, counted.changes)):  # between them are 256 equal steps
+        monkeypatch.setattr("cluster.local.create._prepare_all", partial(interrupted, last))
+        with pytest.raises(SystemExit):
+            create(tmp_path / "cluster", Shape(members=1, chunkds=1, disks=(str(disk),)))
+        assert [*disk.iterdir()] == []
 
 
 def test_data_without_a_configuration_is_not_overwritten(tmp_path: Path) -> None:
