@@ -62,7 +62,7 @@ class Transcript:
     def end(self, broken: str = "") -> NoReturn:
         """Print the result, and end the real process. The digest also covers each choice of a thread."""
         self._digest.update(f"{WORLD.now} {WORLD.switches} {WORLD.random.random()}".encode())
-        Result(
+        result = Result(
             self._request.seed,
             broken=broken,
             digest=self._digest.hexdigest()[:16],
@@ -71,5 +71,8 @@ class Transcript:
             counts=dict(self.counts),
             last=[*self._last] if broken else [],
             lines=self.lines,
-        ).print()
-        posix._exit(0)
+        )
+        try:
+            result.print()
+        finally:  # nobody may be reading, and a fork must not return
+            posix._exit(0)
