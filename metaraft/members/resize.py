@@ -1,7 +1,7 @@
 """Changes the number of members, and the address of one. Each function can be repeated after an interruption.
 
-An even number of voters survives no more failures than the next lower number, and two voters stop when either fails. So
-joining members are promoted in pairs, and a single one only where a removal has left an even number.
+The leader promotes joining members by itself, within seconds. A command promotes them too, so that it can report the
+result, and because the leaders of earlier releases do not.
 """
 
 from collections.abc import Callable, Collection
@@ -14,7 +14,7 @@ from cluster.errors import TrilithError
 from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.protocol.addresses import added_member
 from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, PromoteLearner, RemoveSlot
+from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, RemoveSlot, next_promotion
 
 RETRIED_S = 15.0
 """How long a change is retried: it may wait for another change, and for an election (chosen)."""
@@ -28,16 +28,6 @@ def next_name(config: Config, membership: Membership, reserved: Collection[str] 
     slots = {*membership.assignments, *membership.removed, *config.first_incarnations, *(m.slot for m in config.member)}
     names = {*reserved, *(node.name for node in config.nodes)}
     return next(name for slot in count(1) if slot not in slots and (name := added_member(slot, "").name) not in names)
-
-
-def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLearner | None:
-    """The promotion that leads towards an odd number of voters, if one is possible. `lacking` is the leader's."""
-    ready = [
-        PromoteLearner(slot, assignment.incarnation)
-        for slot, assignment in sorted(membership.assignments.items())
-        if assignment.joining and slot in lacking and lacking[slot] <= LAG_MAX
-    ]
-    return ready[0] if len(ready) > len(membership.counted) % 2 else None
 
 
 async def add_learner(operator: Operator, change: AddLearner) -> Membership:

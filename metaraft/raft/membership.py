@@ -238,6 +238,20 @@ class LeaderProgress(msgspec.Struct, frozen=True):
     matches: Mapping[int, int]
 
 
+def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLearner | None:
+    """The promotion that leads towards an odd number of voters, if one is possible. `lacking` is the leader's.
+
+    An even number of voters survives no more failures than the next lower number, and two voters stop when either
+    fails. So joining members are promoted in pairs, and a single one only where a removal has left an even number.
+    """
+    ready = [
+        PromoteLearner(slot, assignment.incarnation)
+        for slot, assignment in sorted(membership.assignments.items())
+        if assignment.joining and slot in lacking and lacking[slot] <= LAG_MAX
+    ]
+    return ready[0] if len(ready) > len(membership.counted) % 2 else None
+
+
 def refusal(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
     """Why a leader must not append this change now, or None."""
     slot = change.slot

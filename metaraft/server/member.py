@@ -384,6 +384,7 @@ class Member:
             self._divergence.set_slots(status.membership.counted)
             self._divergence.add_points(self._node.slot, report.points, trio.current_time())
             if ready_loop.leads:
+                ready_loop.maybe_promote()
                 note = encode(self._decide_note())
                 for channel in self._channels.values():
                     channel.post_nowait(Method.NOTE, note)

@@ -9,7 +9,8 @@ addresses, and ends the process if its own slot was given to a successor or remo
   the leader could otherwise never respond to it, and so never receive the entry with that address. So does a member
   whose host has a new address, because the majority that commits the address may need that member.
 * A slot is identified by its member's name, which is from the peer's certificate.
-* Only operators change members or the leader (`metaraft.protocol.authorization`), and the log names the operator.
+* Only operators request a change of members or of the leader (`metaraft.protocol.authorization`), and the log names
+  the operator.
 """
 
 from collections.abc import Callable

@@ -36,13 +36,13 @@ from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.query.dispatch import Answer
 from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
-from metaraft.raft.membership import Change, Membership
+from metaraft.raft.membership import Change, Membership, next_promotion
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.reads import Read
 from metaraft.server.state_clock import StateClock, asleep_s, is_synchronized
-from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
+from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic, Unanswered
 from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, Executed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.drive_thread import DriveThread
@@ -325,6 +325,11 @@ class ReadyLoop:
             self._wake.ring()
         else:
             reply.error(not_leader(self.status.leader))
+
+    def maybe_promote(self) -> None:
+        """Promote a joining member if one is due. The command that added it may have ended before that."""
+        if promotion := next_promotion(self.status.membership, self.replication_lag()):
+            self.change_members(promotion, Unanswered())
 
     def move_leader(self, slot: int, reply: Reply) -> None:
         """Transfer leadership to another slot; refused unless this member leads."""

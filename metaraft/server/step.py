@@ -52,7 +52,7 @@ class Database(Protocol):
         """Run a query on what is applied. Raises MayBlock."""
 
 
-class _Unanswered:
+class Unanswered:
     """The reply to a request of the member itself, which repeats that request as long as its cause lasts."""
 
     def ok(self, body: bytes) -> None:
@@ -146,7 +146,7 @@ class MemberLogic:
         self._core.pause(reports.paused)
         if not self.leads or (slot := reports.take_successor(self._core.replication_lag(now), now)) is None:
             return False
-        self.changes.move(slot, _Unanswered(), now)
+        self.changes.move(slot, Unanswered(), now)
         return True
 
     def is_awaited(self, index: int) -> bool:

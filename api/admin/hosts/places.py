@@ -165,7 +165,7 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
 
 def describe_survival(members: Collection[MemberPlace]) -> str:
     """Whether the cluster survives the loss of a host, as text."""
-    waiting = any(member.joining for member in members)
+    waiting = sum(member.joining for member in members)
     members = [member for member in members if not member.joining]
     catching_up = [member.name for member in members if not member.votes]
     if catching_up:
@@ -176,5 +176,7 @@ def describe_survival(members: Collection[MemberPlace]) -> str:
         return "The metadata survives the loss of any one host"
     if len(members) == 1 and not waiting:
         return f"The only metadata member is on {host}, without which the cluster stops"
+    if waiting and (len(members) + waiting) % 2:
+        return f"Without {host} the cluster stops, until the new members are all up and have caught up"
     more = max(1, _HOSTS_MIN - len(hosts) - waiting)
     return f"Without {host} the cluster stops, until {more} more {'host has' if more == 1 else 'hosts have'} joined"

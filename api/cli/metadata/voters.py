@@ -124,6 +124,8 @@ def describe_voters(config: Config, membership: Membership) -> str:
     joining = [
         member.name for member in config.member if member.slot in membership.assignments.keys() - membership.counted
     ]
+    if joining and len(membership.assignments) % 2:
+        return f"{text}; {', '.join(joining)} will vote once all members are up and have caught up"
     if joining:
         return f"{text}; {', '.join(joining)} will vote together with the next member that is added"
     return text if count % 2 else f"{text}; that is no better than {count - 1}, so add a member or remove another one"

@@ -107,7 +107,7 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
 def _report_voters(members: list[MemberFacts], report: Report) -> None:
     joining = ", ".join(member.name for member in members if member.joining)
     if joining and len(members) % 2:
-        report.add("advice", f"{joining}: no vote yet; if the command that adds members has ended, run it again")
+        report.add("advice", f"{joining} will vote once all members are up and have caught up")
     elif joining:
         report.add("advice", f"{joining} will vote together with the next member that is added")
     elif (count := len(members)) % 2 == 0:

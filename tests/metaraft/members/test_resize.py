@@ -119,6 +119,18 @@ async def test_a_joining_member_is_not_needed_and_takes_over_the_vote_of_a_remov
         await cluster.serves()
 
 
+async def test_joining_members_vote_without_a_command_if_one_was_down_while_the_other_was_added() -> None:
+    async with site(1) as cluster:
+        await cluster.add(2)
+        await cluster.members.stop(2)
+        await until(cluster.operator.leader, lambda leader: 2 not in leader.lacking)
+        assert (await cluster.add(3)).voters == {1}
+        await cluster.members.start(2)
+        await until(cluster.operator.leader, lambda leader: leader.committed and leader.in_force.voters == {1, 2, 3})
+        await cluster.members.stop(1)
+        await cluster.serves()
+
+
 @pytest.mark.exhaustive
 async def test_a_member_that_has_missed_the_growth_follows_a_leader_that_it_never_heard_of() -> None:
     async with site(3) as cluster:

@@ -63,6 +63,12 @@ def test_the_operator_learns_whether_a_host_may_fail(hosts: tuple[int, ...], tex
     assert describe_survival(members(*hosts)) == text
 
 
+def test_the_third_host_does_not_ask_for_a_further_one_while_its_member_lacks_a_vote() -> None:
+    first, *added = members(1, 2, 3)
+    joining = [msgspec.structs.replace(one, joining=True) for one in added]
+    assert describe_survival([first, *joining]).endswith("until the new members are all up and have caught up")
+
+
 def test_a_lost_host_is_found_by_its_address_or_the_name_of_its_disks() -> None:
     info = SpaceInfo(1, 1, 0, (disk(1, 1), disk(2, 2, "west"), disk(3, 3), disk(4, 3)))
     for host, name in ((3, "10.0.0.3"), (2, "west")):
