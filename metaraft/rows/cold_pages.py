@@ -1,7 +1,7 @@
 """Keeps an event loop from waiting for **cold** pages of a database, which are not in the page cache.
 
 LMDB reads through a map, so a thread learns of a cold page only by waiting for it. A database therefore counts as cold
-while it is large, and for some seconds after any slow page fault. It is then read in threads: py-lmdb releases the GIL
+while it is large, and for some time after any slow page fault. It is then read in threads: py-lmdb releases the GIL
 for each lookup. A read on the event loop stops after its first slow fault, and is repeated in a thread.
 """
 
@@ -25,7 +25,9 @@ SLOW_S = 0.002
 """Quicker work may have page faults on the event loop, where they cost less than a thread (chosen)."""
 
 COLD_S = 10.0
-"""How long a database counts as cold after a slow fault (chosen)."""
+COLD_FACTOR = 20
+"""After a slow fault, a large database has faults for these seconds. A small one is cold for so many times the length
+of the work, up to those seconds. Uploads push single pages out of any cache, and threads double a command's cost."""
 
 THREADS_MAX = 64
 """Reads of one process that wait for the drive at the same time (chosen: enough to keep an SSD busy)."""
@@ -50,6 +52,8 @@ class ColdPages:
     def __init__(self) -> None:
         self.is_large = False
         """Whether the database is too large to stay in the page cache."""
+        self.read_began = -inf
+        """When the latest read on the event loop began."""
         self._loop_faults = major_faults()
         self._waits_s = deque[float](maxlen=_SAMPLES)
 
@@ -76,16 +80,20 @@ class ColdPages:
         if faults := major_faults() - before:
             self._waits_s.append(((now := time.monotonic()) - began) / faults)
             if now > began + SLOW_S:
-                self.faults_until = now + COLD_S
+                self._note_slow(began, now)
         return result
 
     def check_loop(self) -> float:
         """Raises MayBlock if a read on the event loop is slow because of faults. Returns the time of the next check."""
         now, before, self._loop_faults = time.monotonic(), self._loop_faults, major_faults()
         if self._loop_faults > before:
-            self.faults_until = now + COLD_S
+            self._note_slow(self.read_began, now)
             raise MayBlock
         return now + SLOW_S
+
+    def _note_slow(self, began: float, now: float) -> None:
+        cold_s = COLD_S if self.is_large else min(COLD_S, COLD_FACTOR * (now - began))
+        self.faults_until = max(self.faults_until, now + cold_s)
 
 
 class Readers:
@@ -108,6 +116,7 @@ class Readers:
         pages, now = self.pages, time.monotonic()
         if pages.is_large or now < pages.faults_until:  # `is_cold` without its calls
             raise MayBlock
+        pages.read_began = now
         with self.env.begin() as txn:
             rows = GapVerifyingReader(txn, now + SLOW_S, pages.check_loop)
             result = read(rows, *arguments)

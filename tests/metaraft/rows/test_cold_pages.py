@@ -3,6 +3,7 @@
 import itertools
 import threading
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -48,8 +49,18 @@ async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, mon
     monkeypatch.setattr(cold_pages, "major_faults", itertools.count(1).__next__)
     with pytest.raises(MayBlock):
         readers.read_nowait(listing)
-    assert readers.pages.is_cold
+    assert readers.pages.faults_until > readers.pages.read_began
     assert await readers.read_in_thread(listing) == page
+
+
+@pytest.mark.parametrize(("is_large", "waited_s", "cold_s"), [(False, 0.005, 0.1), (False, 3, 10), (True, 0.004, 10)])
+def test_a_short_wait_makes_a_small_database_cold_only_for_a_moment(monkeypatch, is_large, waited_s, cold_s):
+    monkeypatch.setattr(cold_pages, "major_faults", itertools.count().__next__)
+    monkeypatch.setattr(cold_pages, "time", SimpleNamespace(monotonic=iter((-waited_s, 0)).__next__))
+    pages = ColdPages()
+    pages.is_large = is_large
+    pages.measured(lambda: None)
+    assert pages.faults_until == pytest.approx(cold_s)
 
 
 async def test_a_slow_drive_shortens_pages_and_no_key_is_lost(readers, monkeypatch):
