@@ -565,7 +565,7 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
 
 @click.command("leader")
 @_release_option
-@click.option("--seconds", type=_SECONDS, default=3.0, show_default=True, help="Length of each scenario.")
+@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Length of each round.")
 @reporting_errors()
 def measure_leader(release: Path | None, seconds: float) -> None:
     """Measure what a PUT and a listing cost the leader, and a range of a large object. Needs root."""

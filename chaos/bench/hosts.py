@@ -34,13 +34,13 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 
 @contextmanager
 def three_hosts(
-    folder: Path, disks: int = 1, options: Sequence[str] = (), source: Path | None = None
+    folder: Path, disks: int = 1, options: Sequence[str] = (), source: Path | None = None, on: Sequence[int] = HOSTS
 ) -> Iterator[dict[int, LocalCluster]]:
     """A cluster that is made as the manual says, with `disks` on each host and further `options` of `trilith init`.
 
     Raises RuntimeError.
     """
-    hosts = {host: LocalCluster(folder / f"host-{host}", source=source) for host in HOSTS}
+    hosts = {host: LocalCluster(folder / f"host-{host}", source=source) for host in on}
 
     def command(host: int, *arguments: str, check: bool = True) -> None:
         with entered(host):
@@ -54,9 +54,9 @@ def three_hosts(
             disk.mkdir()
         return [f"--disk={disk}" for disk in made]
 
-    first, *others = HOSTS
+    first, *others = on
     with ExitStack() as stop:
-        for host in HOSTS:
+        for host in on:
             stop.callback(command, host, "down", check=False)
         command(first, "init", "--address", address_of(first), *disks_of(first), *options)
         command(first, "up", "--detach")

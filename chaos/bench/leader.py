@@ -1,14 +1,18 @@
 """What requests cost the leader, whose one core all hosts share, and what the size of an object costs a range.
 
 The hosts are network namespaces, and the clients run on a follower's host. A cost is the CPU time for one request, and
-includes the periodic work of that time. So it is too high on a busy machine.
+includes the periodic work of that time. So it is too high on a busy machine. Two releases run at once and take turns,
+because the speed of a machine drifts. Each figure is the median of its rounds.
 """
 
 import random
 from collections import Counter
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from itertools import count
 from pathlib import Path
+from statistics import median
 
 import trio
 
@@ -26,6 +30,7 @@ from chaos.bench.throughput import (
     send,
     timed,
 )
+from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, entered
 from cluster.config import Config
 from cluster.limits import KIB, MIB
@@ -35,43 +40,71 @@ from metaraft.state.uploads import NONCE_BYTES
 
 PUT, PAGE, RANGE = "PUT of 4 KiB", "page of 1,000 keys", "range of 64 KiB"
 CLIENTS, LISTERS = 16, 4
+ROUNDS = 7
 PAGE_KEYS = 1000
 PARTS, PART_BYTES, RANGE_BYTES = 2560, 5 * MIB, 64 * KIB
 _COPIERS = 128
 _WAIT_S = 60.0
 
+_THREADS: dict[str, Callable[[list[float]], float]] = {"the leader's busiest thread": max, "all its threads": sum}
+"""The speed of the drive decides which thread applies the commands, and all threads share the interpreter's lock."""
+
 
 def run(folder: Path, release: Path | None, seconds: float, say: Callable[[str], None]) -> None:
     """Measure this program and the source tree `release`. Raises Refused (NoNamespaces), RuntimeError."""
-    own = _measure(folder / "own", None, seconds)
-    other = _measure(folder / "other", release, seconds) if release else {}
-    for name in (PUT, PAGE):
-        beside = f", {own[name] / other[name]:.2f} of the release's {other[name]:.3f} ms" if other else ""
-        say(f"{name}: {own[name]:.3f} ms in the leader's busiest thread{beside}")
-    say(f"{RANGE}: with {PARTS:,} parts, all servers take {own[RANGE]:.2f} times as long as with one")
+    with connected_hosts(2 * len(HOSTS)), ExitStack() as stop:
+        sites = [_Site(stop.enter_context(three_hosts(folder)))]
+        if release:
+            others = [host + len(HOSTS) for host in HOSTS]
+            sites.append(_Site(stop.enter_context(three_hosts(folder, source=release, on=others))))
+        for site in sites:
+            site.call(_store_page)
+        for name in (PUT, PAGE):
+            rounds = [[site.costs_ms(name, seconds) for site in sites] for _ in range(ROUNDS)]
+            for where, combine in _THREADS.items():
+                own, *other = (median(map(combine, of_site)) for of_site in zip(*rounds, strict=True))
+                beside = f", {own / other[0]:.2f} of the release's {other[0]:.3f} ms" if other else ""
+                say(f"{name}: {own:.3f} ms in {where}{beside}")
+        ratio = sites[0].call(partial(_range_ratio, sites[0].follower.config, sites[0].servers, 2 * seconds))
+        say(f"{RANGE}: with {PARTS:,} parts, all servers take {ratio:.2f} times as long as with one")
 
 
-def _measure(folder: Path, source: Path | None, seconds: float) -> dict[str, float]:
-    folder.mkdir()
-    with connected_hosts(len(HOSTS)), three_hosts(folder, source=source) as hosts:
-        with entered(HOSTS[0]):
-            leader = hosts[HOSTS[0]].leader()
-        pids = {host: cluster.pid(leader) for host, cluster in hosts.items()}
-        follower = next(host for host in HOSTS if pids[host] is None)
-        servers = Servers(tuple(pid for cluster in hosts.values() for pid in Servers.of(cluster).pids))
+class _Site:
+    """Three running hosts."""
 
-        async def measure() -> dict[str, float]:
-            with closing(Target(hosts[follower].access(), s3=True)) as target:
-                costs = await _leader_costs_ms(target, next(filter(None, pids.values())), seconds)
-                if source is None:
-                    costs[RANGE] = await _range_ratio(hosts[follower].config, target, servers, seconds)
-            return costs
+    def __init__(self, hosts: dict[int, LocalCluster]) -> None:
+        with entered(min(hosts)):
+            self._leader = hosts[min(hosts)].leader()
+        pids = {host: cluster.pid(self._leader) for host, cluster in hosts.items()}
+        self._pid = next(filter(None, pids.values()))
+        self._host = next(host for host, pid in pids.items() if pid is None)
+        self._prefixes = (f"put-{number}" for number in count())
+        self.follower = hosts[self._host]
+        self.servers = Servers(tuple(pid for cluster in hosts.values() for pid in Servers.of(cluster).pids))
 
-        with entered(follower):
-            found = trio.run(measure)
-            if hosts[follower].leader() != leader:
+    def call[T](self, work: Callable[[Target], Awaitable[T]]) -> T:
+        """Run clients on the follower's host. Raises RuntimeError."""
+
+        async def with_target() -> T:
+            with closing(Target(self.follower.access(), s3=True)) as target:
+                return await work(target)
+
+        with entered(self._host):
+            result = trio.run(with_target)
+            if self.follower.leader() != self._leader:
                 raise RuntimeError("another member has become the leader during the measurement")
-    return found
+        return result
+
+    def costs_ms(self, name: str, seconds: float) -> list[float]:
+        """Run one round of a workload, and return its cost in each of the leader's threads."""
+
+        async def measure(target: Target) -> list[float]:
+            if name == PAGE:
+                return await _costs_ms(self._pid, seconds, [_lister(target) for _ in range(LISTERS)])
+            make = putter(target, next(self._prefixes), SMALL_BYTES, [])
+            return await _costs_ms(self._pid, seconds, [make(client) for client in range(CLIENTS)])
+
+        return self.call(measure)
 
 
 def _threads_ns(pid: int) -> Counter[str]:
@@ -83,36 +116,36 @@ def _threads_ns(pid: int) -> Counter[str]:
     return found
 
 
-async def _leader_costs_ms(target: Target, pid: int, seconds: float) -> dict[str, float]:
-    async def cost_ms(clients: int, make: MakeClient) -> float:
-        operations, done, before = [make(client) for client in range(clients)], 0, _threads_ns(pid)
-        until = trio.current_time() + seconds
+async def _costs_ms(pid: int, seconds: float, operations: list[Operation]) -> list[float]:
+    done, before, until = 0, _threads_ns(pid), trio.current_time() + seconds
 
-        async def repeat(operation: Operation) -> None:
-            nonlocal done
-            while trio.current_time() < until:
-                await operation()
-                done += 1
+    async def repeat(operation: Operation) -> None:
+        nonlocal done
+        while trio.current_time() < until:
+            await operation()
+            done += 1
 
-        async with trio.open_nursery() as nursery:
-            for operation in operations:
-                nursery.start_soon(repeat, operation)
-        return max((_threads_ns(pid) - before).values()) / done / 1e6
+    async with trio.open_nursery() as nursery:
+        for operation in operations:
+            nursery.start_soon(repeat, operation)
+    return [used_ns / done / 1e6 for used_ns in (_threads_ns(pid) - before).values()]
 
-    def lister(_client: int) -> Operation:
-        connection = target.connection()
 
-        async def list_page() -> None:
-            await send(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
+def _lister(target: Target) -> Operation:
+    connection = target.connection()
 
-        return list_page
+    async def list_page() -> None:
+        await send(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
 
+    return list_page
+
+
+async def _store_page(target: Target) -> None:
     paths = (target.path(f"listed/{number}") for number in range(PAGE_KEYS))
     await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(SMALL_BYTES)))
-    return {PAGE: await cost_ms(LISTERS, lister), PUT: await cost_ms(CLIENTS, putter(target, "put", SMALL_BYTES, []))}
 
 
-async def _range_ratio(config: Config, target: Target, servers: Servers, seconds: float) -> float:
+async def _range_ratio(config: Config, servers: Servers, seconds: float, target: Target) -> float:
     def reader(key: str, parts: int) -> MakeClient:
         def make(_client: int) -> Operation:
             connection = target.connection()
