@@ -266,6 +266,7 @@ class Faults:
             )
             self._note("flipped bit", f"{replica.path} at {at}")
             posix.pwrite(fd, bytes(byte ^ 1 << at % 8 for byte in posix.pread(fd, 1, at)), at)
+            self._kept.rotten.append(replica)
 
     def emptied(self) -> None:
         """The weak drive or host returns empty, once. The other hosts may start at the same time."""

@@ -13,7 +13,7 @@ import trio
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.sim.whole.cluster import Cluster
 from chunkd.protocol.chunk_format import name_chunk
-from chunkd.store.contents import replicas
+from chunkd.store.contents import Replica, replicas
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 
 BUCKET = "kept"
@@ -27,10 +27,11 @@ _INLINE_BYTES = 4096
 
 
 class KeptObjects:
-    """`bodies` has the acknowledged objects by their path, oldest first."""
+    """`bodies` has the acknowledged objects by their path, oldest first. A fault has hit the `rotten` replicas."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.bodies: dict[str, bytes] = {}
+        self.rotten: list[Replica] = []
         self._cluster = cluster
         self._deleted: dict[bytes, bytes] = {}  # bodies by the id of their chunk
         self._again: list[bytes] = []
@@ -85,8 +86,13 @@ class KeptObjects:
             self._cluster.transcript.end(f"durability: no drive has {lost[0]}")
         if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
             unwanted = f"{surplus[0]} has a surplus replica"
-        short = (path for path in wanted.values() if len(zones[path]) < min(3, len(disks)))
-        return next((f"{path} is only in {sorted(zones[path])}" for path in short), ""), unwanted
+        for chunk_id, path in wanted.items():
+            lacking = min(3, len(disks)) - len(zones[path])
+            if lacking == 1 and any(_is_hidden(one) for one in self.rotten if one.name[1] == chunk_id):
+                unwanted = f"a record of {path} has a corrupt header"
+            elif lacking > 0:
+                return f"{path} is only in {sorted(zones[path])}", unwanted
+        return "", unwanted
 
     async def _is_read(self, path: str) -> bool:
         response = await self._send("GET", path)
@@ -103,3 +109,10 @@ class KeptObjects:
             return Response()
         finally:
             connection.close_nowait()
+
+
+def _is_hidden(replica: Replica) -> bool:
+    """Whether a record is still in its pack, where no listing finds it. Like all rot, it is unknown until a scrub."""
+    if not (replica.is_packed and replica.path.exists()):
+        return False
+    return all((one.path, one.start) != (replica.path, replica.start) for one in replicas(replica.path.parents[1]))
