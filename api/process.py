@@ -25,7 +25,7 @@ from api.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from api.host_sync.turns import STEADY_S, wait_for_turn
 from api.operator.status.hosts import joining_address
 from api.server.certificates import Certificate
-from api.server.kept_ports import keep_ports, restart_if_kept, was_restarted
+from api.server.kept_ports import close_unused, keep_ports, restart_if_kept, was_restarted
 from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import closed_port, open_public_port
 from api.server.server import serve
@@ -213,6 +213,7 @@ async def _note_healthy(apps: Apps) -> None:
         await trio.sleep(STEADY_S)
         if not closed_port(workers):
             workers.phase = "serving"
+    close_unused()
 
 
 async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:

@@ -34,6 +34,13 @@ def inherited(listen: str) -> socket.socket | None:
     return bound
 
 
+def close_unused() -> None:
+    """Close the inherited sockets that the new settings lack. Connections would wait in their queues for ever."""
+    for listen in json.loads(os.environ.get(_VARIABLE, "{}")):
+        if unused := inherited(listen):
+            unused.close()
+
+
 def was_restarted() -> bool:
     return _VARIABLE in os.environ
 

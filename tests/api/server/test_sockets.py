@@ -1,5 +1,6 @@
 """Where the API listens: loopback, or another address by an explicit word; TLS speaks HTTP/1.1 only."""
 
+import json
 import math
 import socket
 import ssl
@@ -13,7 +14,7 @@ import trio.testing
 
 from api.access.principal import common_facts
 from api.http.messages import Response
-from api.server import connection
+from api.server import connection, kept_ports
 from api.server.connection_limits import Connections, tls_context
 from api.server.port import ObjectPort
 from api.server.request_log import request_ids
@@ -152,3 +153,13 @@ async def test_requests_that_arrive_together_are_handled_as_a_batch_within_half_
             stopping.set()
         assert all(client.recv(1000).startswith(b"HTTP/1.1 200 ") for client in clients)
     assert 1 < max(in_flight) <= batch + 1
+
+
+def test_a_port_that_was_kept_for_a_restart_refuses_connections_if_the_new_settings_lack_it(monkeypatch):
+    kept = socket.create_server(("127.0.0.1", 0))
+    address = kept.getsockname()
+    monkeypatch.setenv("TRILITH_KEPT_PORTS", json.dumps({f"127.0.0.1:{address[1]}": kept.detach()}))
+    socket.create_connection(address).close()
+    kept_ports.close_unused()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(address)
