@@ -16,7 +16,6 @@ import msgspec
 
 from cluster.disk import sync_directory
 from cluster.errors import UNDECODABLE, Unavailable
-from cluster.text import prepare_types
 from cluster.twin_files import FORMAT_NAME, read_twins
 
 MIRRORS = "mirrors"
@@ -60,9 +59,6 @@ class _Format(msgspec.Struct, frozen=True):
 
     cluster_id: str
     disk_id: str
-
-
-prepare_types(_Format)
 
 
 def own_disk_id(disk: Path, cluster_id: str) -> str:

@@ -54,13 +54,6 @@ def encode_like(original: bytes, text: str) -> bytes:
     return (f"\ufeff{text}" if before.startswith("\ufeff") else text).encode(encoding)
 
 
-def prepare_types(*types: type[msgspec.Struct]) -> None:
-    """Call this at import for structs that several threads may decode for the first time at once. msgspec publishes its
-    description of a struct before that is complete, and the second thread then dies of SIGSEGV."""
-    for one in types:
-        msgspec.json.Decoder(one)
-
-
 def decode_json[T](raw: bytes, shape: type[T]) -> T:
     """Decode JSON. Raises NotJson, which names the line; ValueError if the value does not match `shape`, or
     if an object repeats a field."""

@@ -18,8 +18,7 @@ from cluster.disk import sync_and_uncache, sync_directory, sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.mirror_folders import MirrorFolder
-from cluster.text import prepare_types
-from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, read_manifest
+from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest
 from metaraft.journal.journal import Journal
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, RecordKind
 from metaraft.mirror.drive import REMOVAL_S, Drive, write_at
@@ -47,9 +46,6 @@ class Notes(msgspec.Struct, frozen=True):
     erased_s: float | None = None
     damage: str = ""
     is_ahead: bool = False
-
-
-prepare_types(Manifest, Notes)
 
 
 class End(NamedTuple):

@@ -1,5 +1,8 @@
 """Text files as editors save them, and errors that name the line."""
 
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 import msgspec
 import pytest
 
@@ -43,3 +46,15 @@ def test_json_has_no_character_that_controls_a_terminal() -> None:
     shown = printable_json(msgspec.json.encode(value))
     assert shown.decode() == r'{"key":"a\u007f\u009b\u0085\u2028\u202e\udb40\udc01 é😀\\"}'
     assert msgspec.json.decode(shown) == value
+
+
+def test_two_threads_may_be_the_first_to_decode_a_struct():
+    slow = msgspec.defstruct("Slow", [("size", "after_a_pause(int)")], module=__name__)
+    outer = msgspec.defstruct("Outer", [("inner", slow)])
+    with ThreadPoolExecutor(2) as threads:
+        assert [*threads.map(decode_json, 2 * [b'{"inner": {"size": 1}}'], 2 * [outer])] == 2 * [outer(slow(1))]
+
+
+def after_a_pause(kind):
+    time.sleep(0.05)
+    return kind
