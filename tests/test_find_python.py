@@ -42,9 +42,10 @@ def find(tmp_path):
     for tool in ("cat", "cp", "dirname", "mkdir", "mv", "rm", "sh"):
         (tmp_path / "bin" / tool).symlink_to(shutil.which(tool))
 
-    def run(*on_path, **variables):
+    def run(*on_path, options=(), **variables):
         variables |= {"HOME": str(tmp_path), "PATH": ":".join(str(tmp_path / each) for each in (*on_path, "bin"))}
-        return subprocess.run([scripts / "find-python"], env=variables, capture_output=True, text=True, check=False)
+        line = [scripts / "find-python", *options]
+        return subprocess.run(line, env=variables, capture_output=True, text=True, check=False)
 
     return run
 
@@ -81,6 +82,13 @@ def test_the_first_installer_that_works_puts_a_python_into_the_checkout_once(fin
     assert first.stderr.endswith(f" with {installer}, once\n")
     assert Path(first.stdout.strip()).is_relative_to(tmp_path / "a checkout/.python")
     assert (first.returncode, second.returncode, second.stdout, second.stderr) == (0, 0, first.stdout, "")
+
+
+@pytest.mark.parametrize(("conda", "folder"), [(CONDA, "a checkout/.python"), (FAILS_LATE, "plain")])
+def test_the_gate_tries_to_replace_a_plain_python(find, tmp_path, conda, folder):
+    write_programs(tmp_path / "bin", {"conda": conda})
+    assert find("plain", options=["--optimized"]).returncode == 0
+    assert Path(find("plain").stdout.strip()).is_relative_to(tmp_path / folder)
 
 
 def test_a_failed_installation_is_explained_and_never_used(find, tmp_path):
