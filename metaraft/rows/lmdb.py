@@ -17,6 +17,7 @@ import lmdb
 
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB
+from cluster.machine import memory_bytes
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
 
 type _Transaction = lmdb.Transaction[bytes]
@@ -115,9 +116,16 @@ def open_environment(
             size = max(_MAP_BYTES_MIN, size // 2)
 
 
+def cached_bytes_max() -> int:
+    """The largest database that stays in the page cache. Programs, chunks and other members need the rest."""
+    return memory_bytes() // 4
+
+
 def open_file(file: Path, *, readahead: bool = True) -> lmdb.Environment:
     """Open a database that nothing changes, to read it. Nothing is written, neither to the file nor beside it."""
     size = file.stat().st_size
+    if file.name == DATA_FILE and size > cached_bytes_max():  # only a compact copy has its pages in order
+        readahead = False
     return lmdb.open(
         str(file),
         subdir=False,

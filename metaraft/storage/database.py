@@ -26,7 +26,6 @@ import msgspec
 from cluster.disk import FULL, allocate, free_bytes, lock_folder, sync_directory
 from cluster.errors import Corrupt, Refused
 from cluster.limits import Limits
-from cluster.machine import memory_bytes
 from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import HashPoint
 from metaraft.query import dispatch
@@ -40,6 +39,7 @@ from metaraft.rows.lmdb import (
     LmdbReader,
     LmdbRows,
     MapFull,
+    cached_bytes_max,
     errors,
     open_environment,
     translated,
@@ -139,7 +139,7 @@ class Store:
         self._limits = limits
         self._scans: list[None] = []  # an item for each, because threads change a list atomically
         self._read_ahead = ReadAhead(env)
-        self._cached_bytes_max = memory_bytes() // 4  # programs, chunks and other members need the rest
+        self._cached_bytes_max = cached_bytes_max()
         self._has_new_members = True
         self.pages = ColdPages()
         self.readers = Readers(env, self.pages)
@@ -397,7 +397,7 @@ class Store:
         with errors(self._directory):
             self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
         self.pages.is_large = self.tree_bytes > self._cached_bytes_max
-        self.scrub.reads_ahead = not self.pages.is_large
+        self._read_ahead.is_allowed = not self.pages.is_large
         if self._has_new_members:
             with self.reader() as rows:
                 self.membership = machine.membership(rows) or self._first_seats

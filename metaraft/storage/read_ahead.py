@@ -20,6 +20,9 @@ class ReadAhead:
         self._map = ctypes.c_size_t(env.info()["map_addr"]), ctypes.c_size_t(env.info()["map_size"])
         self._lock = threading.Lock()
         self._scans = 0
+        self.is_allowed = True
+        """False if the database does not stay in the page cache. Its pages are scattered, so the cache would drop those
+        that were read ahead before their turn, and a scan would read the file dozens of times (measured)."""
 
     def __enter__(self) -> None:
         self._count(1)
@@ -30,4 +33,5 @@ class ReadAhead:
     def _count(self, scans: int) -> None:
         with self._lock:
             self._scans += scans
-            libc.madvise(*self._map, mmap.MADV_NORMAL if self._scans else mmap.MADV_RANDOM)  # a failure costs speed
+            advice = mmap.MADV_NORMAL if self._scans and self.is_allowed else mmap.MADV_RANDOM
+            libc.madvise(*self._map, advice)  # a failure costs speed

@@ -12,7 +12,6 @@
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 
 import lmdb
 import trio
@@ -85,8 +84,6 @@ class Scrub:
         self._set_hash = set_hash
         self._tally = Tally()
         self.rounds = 0
-        self.reads_ahead = True
-        """In a large database, read-ahead takes the drive and the page cache from requests (measured)."""
 
     @property
     def rows(self) -> int:
@@ -111,7 +108,7 @@ class Scrub:
             with self._lock:
                 txn = self._env.begin(buffers=True)
                 self._tally.begin_piece()
-            with txn, self._read_ahead if self.reads_ahead else nullcontext():
+            with txn, self._read_ahead:
                 place, rows, total = _read(copying(txn), self._tally.place, until)
         with self._lock:
             self._tally.end_piece(place or b"\xff", rows, total)

@@ -23,7 +23,7 @@ from metaraft.protocol.queries.chunks import GetHolders, GetSpace
 from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, ListVersions, ObjectFound
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads
 from metaraft.protocol.queries.users import GetAccessKey, GetUser, ListUsers
-from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, open_file
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Kind, successor
@@ -415,7 +415,10 @@ def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Pat
     store.close()
 
 
-def test_the_kernel_reads_ahead_only_while_all_rows_are_read(tmp_path):
+@pytest.mark.parametrize("fits", [True, False])
+def test_the_kernel_reads_ahead_only_while_all_rows_are_read_and_fit_into_memory(tmp_path, monkeypatch, fits):
+    monkeypatch.setattr("metaraft.rows.lmdb.memory_bytes", lambda: GIB * fits)
+
     def reads_ahead():
         maps = Path("/proc/self/smaps").read_text().partition(str(tmp_path / "s" / "data.mdb"))[2]
         return "rr" not in re.search("VmFlags:(.*)", maps)[1].split()
@@ -424,9 +427,11 @@ def test_the_kernel_reads_ahead_only_while_all_rows_are_read(tmp_path):
     assert not reads_ahead()
     with store.frozen():
         store.scrub.piece(1.0)
-        assert reads_ahead()
+        assert reads_ahead() == fits
     assert not reads_ahead()
     store.close()
+    with open_file(tmp_path / "s" / DATA_FILE):
+        assert reads_ahead() == fits
 
 
 def test_a_copy_must_end_before_the_pages_that_it_pins_fill_the_map(tmp_path):
