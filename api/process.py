@@ -187,8 +187,7 @@ async def _prepare_restart(config: Config, apps: Apps) -> None:
     await wait_until_outdated(config, apps.nodes.workers)
     await wait_for_turn(config, apps.nodes)
     _log.info("stopping", reason="the settings have changed")
-    # No other process could take the new connections of a single server. The change may close a public port, though.
-    if os.environ.get(EXTRAS_VARIABLE) and not config.s3.public_listen:
+    if os.environ.get(EXTRAS_VARIABLE):  # no other process could take the new connections of a single server
         keep_ports()
 
 
