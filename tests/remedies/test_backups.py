@@ -101,6 +101,16 @@ def test_a_lost_object_is_in_a_backup(site):
 
 
 @pytest.mark.simulated
+def test_a_backup_from_after_the_loss_is_not_the_remedy():
+    (site := Site()).start()
+    body, _ = site.put("k", MIB), back_up(site)
+    lose_all_chunks(site)
+    site.run("backup", "add", site.new_drive("later").folder / "b", "--full", code=8)
+    site.follow(finding=site.problem("The backup in", "backup check"))
+    assert site.http.s3("GET", "/files/k").body == body
+
+
+@pytest.mark.simulated
 def test_a_schedule_repeats_a_removal_without_a_further_run():
     steward.UPKEEP_S = 10
     (site := Site()).start()

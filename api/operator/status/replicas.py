@@ -54,7 +54,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
         text = f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
         if backups := (await survey.calls.read_or(ListBackups(), BackupsFound())).full_backups:
-            name, run = backups[0]
+            name, run = min(backups, key=lambda one: one[1].progress.lost_chunks > 0)  # the newest whole one
             host = host_with_backup(survey, run)
             saved = f"The backup in {name} has the objects up to {iso_second(run.began_ms)}"
             others = "`trilith check` shows what it lacks"
