@@ -5,6 +5,7 @@ import signal
 import time
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -21,7 +22,7 @@ from chaos.sim.machine.scheduler import WORLD
 from cluster.errors import Unavailable
 from cluster.local import public
 from metaraft.storage import database
-from tests.remedies.site import hang, mends, wait
+from tests.remedies.site import Site, hang, mends, wait
 
 
 @mends("hosts", "is down", "up --detach")
@@ -176,3 +177,17 @@ def test_the_directory_cannot_be_used(site):
     use_directory(site, "ClusterReadOnly")
     assert "cannot be used" in site.follow(code=5)
     (site.folder / "password").write_text("secret")
+
+
+@pytest.mark.simulated
+def test_the_status_leads_a_grown_server_to_three_copies():
+    def advice():
+        return [one for one in site.status()["findings"] if "could keep three copies" in one["text"]]
+
+    (site := Site()).start(hosts=3)
+    site.run("bucket", "set", "files", "--copies=1")
+    site.run("settings", "set", "s3.like_minio=true", "copies=1")  # as after an interrupted `host add`
+    site.follow(finding=wait(advice, lambda found: "bucket set files" in str(found))[0])
+    site.follow(finding=wait(advice, lambda found: "settings set" in str(found))[0])
+    wait(site.status, lambda found: found.get("protection") and found["protection"]["survives_host"])
+    assert not advice()

@@ -67,8 +67,17 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     facts.protection = protection(cluster, single, is_spread=not facts.crowded)
     if names := listed([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
+    if survey.config.s3.like_minio and copies < 3 <= len({site.host for site in layout.sites}):
+        _advise_copies((await survey.shared(read_schemes)).get(Replicated(copies), ()), report)
     report.measure(_PROTECTION, [facts.protection])
     report.measure(_CROWDING, [facts])
+
+
+def _advise_copies(buckets: Sequence[str], report: Report) -> None:
+    """`host add` makes these changes at its end, so it was interrupted. The default is last: it ends the advice."""
+    command = ("bucket", "set", buckets[0], "--copies=3") if buckets else ("settings", "set", "copies=3")
+    which = f"these buckets: {listed(buckets)}" if buckets else "new buckets"
+    report.add("advice", f"the hosts could keep three copies, but keep fewer for {which}", *command)
 
 
 @dataclass(frozen=True, slots=True)
