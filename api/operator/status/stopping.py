@@ -97,7 +97,7 @@ def _needs_of_disks(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterat
             yield f"too few disks would be left for writes to {user}"
         here = own & targets.zones.pool(scheme.pool)
         if here and scheme.disks == 1:
-            yield f"{user} keeps only one copy of each object"
+            yield f"each object of {user} has only one copy"
         if isinstance(scheme, Coded) and targets.zones.fragments_max(scheme, here) > scheme.m:
             yield f"objects of {user} may have too many fragments on this host"
     if survey.facts.crowded:
