@@ -37,7 +37,7 @@ async def test_the_advice_names_the_cause(monkeypatch):
 
 
 async def test_a_large_database_needs_advice_only_on_a_slow_drive(monkeypatch):
-    monkeypatch.setattr("metaraft.storage.database.memory_bytes", lambda: 0)
+    monkeypatch.setattr("metaraft.rows.lmdb.memory_bytes", lambda: 0)
     async with watched(members=1, chunkds=1) as w:
         for page_s, is_advised in ((0.0005, False), (0.008, True)):
             monkeypatch.setattr("metaraft.rows.cold_pages.ColdPages.page_s", page_s)
