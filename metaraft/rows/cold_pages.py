@@ -25,9 +25,11 @@ SLOW_S = 0.002
 """Quicker work may have page faults on the event loop, where they cost less than a thread (chosen)."""
 
 COLD_S = 10.0
+"""How long a slow fault counts as recent in a large database, and at most in a small database (chosen)."""
+
 COLD_FACTOR = 20
-"""After a slow fault, a large database has faults for these seconds. A small one is cold for so many times the length
-of the work, up to those seconds. Uploads push single pages out of any cache, and threads double a command's cost."""
+"""A small database counts as cold for this multiple of the time that the slow work took (chosen). The time is short
+because any page cache drops single pages, and threads double the cost of a command."""
 
 THREADS_MAX = 64
 """Reads of one process that wait for the drive at the same time (chosen: enough to keep an SSD busy)."""
