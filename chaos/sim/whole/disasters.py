@@ -8,6 +8,7 @@ from pathlib import Path
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.cluster import Cluster
+from chaos.sim.whole.kept_objects import BUCKET
 from cluster.exit_codes import CommandExit
 
 MIRROR_S = 2.0
@@ -21,12 +22,29 @@ def backup(cluster: Cluster) -> None:
     """The power fails as soon as a full backup is called good, and only the drive of that backup is left."""
     server = cluster.servers[0]
     drive, key = cluster.new_drive(server.host, "usb"), _save_key(cluster)
-    _type(cluster, "backup", "add", drive.folder / "saved", "--full", "--dir", server.folder)
+    saved = drive.folder / "saved"
+    _type(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
+    if WORLD.random.random() < 0.5:
+        _use_and_mend(cluster, saved)
     _stop_all(cluster)
     for lost in server.drives:
         lost.erase()
     disks = [f"--disk={cluster.new_drive(server.host, f'new-{number}').folder}" for number in range(4)]
-    _type(cluster, "backup", "restore", drive.folder / "saved", server.folder, key, *disks)
+    _type(cluster, "backup", "restore", saved, server.folder, key, *disks)
+
+
+def _use_and_mend(cluster: Cluster, saved: Path) -> None:
+    """Deleted objects return from the backup. Then a bit flips in one of its files, and a second run replaces it."""
+    own = f"--dir={cluster.directory}"
+    _type(cluster, "rm", "--recursive", f"{BUCKET}/1", own)
+    _type(cluster, "backup", "get", saved, BUCKET, "--into", BUCKET, own)
+    files = sorted(file for file in saved.glob("*/**/*") if file.is_file() and file.stat().st_size)
+    with (rotten := WORLD.random.choice(files)).open("r+b") as opened:
+        at = WORLD.random.randrange(rotten.stat().st_size)
+        cluster.transcript.note(f"a bit flips in {rotten} at {at}")
+        os.pwrite(opened.fileno(), bytes([os.pread(opened.fileno(), 1, at)[0] ^ 1]), at)
+        os.fsync(opened.fileno())
+    _type(cluster, "backup", "add", saved, "--full", "--read", "--keep=1", own)
 
 
 def recovery(cluster: Cluster) -> None:
