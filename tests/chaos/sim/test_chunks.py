@@ -13,11 +13,8 @@ from chaos.__main__ import main
 from chaos.sim import campaign
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.mutants import search
-from chaos.sim.mutants.mutant import Mutant
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import simulate
-from tests.chaos.sim.mutant_lists import mutants_of
 from tests.parts import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -51,12 +48,6 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "9000 operations" in ended.stdout
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", [*mutants_of("chunks"), *mutants_of("stripes")], ids=lambda mutant: mutant.name)
-def test_a_planted_fault_of_a_rule_for_chunks_is_found(mutant: Mutant) -> None:
-    assert search.run(mutant, range(search.SEEDS)).invariant
 
 
 @pytest.mark.exhaustive

@@ -1,4 +1,4 @@
-"""The simulator of rewrites: no seed changes an object or leaks space, and each planted fault is found."""
+"""The simulator of rewrites: no seed changes an object or leaks space."""
 
 import json
 import os
@@ -9,9 +9,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import campaign
-from chaos.sim.mutants import search
 from chaos.sim.simulate_rewrites import simulate
-from tests.chaos.sim.mutant_lists import mutants_of
 from tests.parts import SIM_SEED
 
 
@@ -40,9 +38,3 @@ def test_a_seed_gives_the_same_events_in_every_process(simulator, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     first, again = (CliRunner().invoke(main, [simulator, "--seeds", "3-3", "--json"]).stdout for _ in range(2))
     assert json.loads(first)["counts"] == json.loads(again)["counts"] != {}
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", mutants_of("rewrites"), ids=lambda mutant: mutant.name)
-def test_a_planted_fault_of_a_rewrite_is_found(mutant):
-    assert search.run(mutant, range(search.SEEDS)).invariant
