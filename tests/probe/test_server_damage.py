@@ -166,6 +166,15 @@ def under_load(server):
         writing.result()
 
 
+def lost_and_named(copy, keys):
+    """The keys that cannot be read, once the status names lost objects. An object can also return, because the steward
+    finds a late replica that the copied metadata does not know."""
+    objects = {key: content_of(key) for key in keys}
+    return block_until(
+        lambda: copy.lacks(objects), lambda lost: not lost or "files/" in copy.findings(), logs=copy.findings
+    )
+
+
 @pytest.mark.parametrize(("count", "copies"), [(1, 1), *(pytest.param(n, 20, marks=pytest.mark.long) for n in (1, 4))])
 def test_a_copy_under_writes_has_every_unchanged_object(folder, count, copies):
     folders, target = folders_in(folder, count), folder.with_name("copy")
@@ -181,10 +190,8 @@ def test_a_copy_under_writes_has_every_unchanged_object(folder, count, copies):
             counts["compactions"] += original.compactions()
             with Server(*folders_in(target, count)) as copy:
                 copy.wait_whole(unchanged, user)
-                lost = copy.lacks({key: content_of(key) for key in listed(copy) - unchanged.keys()})
-                if lost:
-                    block_until(lambda: "files/" in copy.findings(), logs=copy.findings)
-                else:
+                lost = lost_and_named(copy, listed(copy) - unchanged.keys())
+                if not lost:
                     copy.wait_ok()
                 copy.put({"new": b"new" * 5000})
             counts.update(copies=1, unchanged=len(unchanged), changed_and_lacking=len(lost))
