@@ -170,9 +170,13 @@ def lost_and_named(copy, keys):
     """The keys that cannot be read, once the status names lost objects. An object can also return, because the steward
     finds a late replica that the copied metadata does not know."""
     objects = {key: content_of(key) for key in keys}
-    return block_until(
-        lambda: copy.lacks(objects), lambda lost: not lost or "files/" in copy.findings(), logs=copy.findings
-    )
+    if lost := copy.lacks(objects):
+        try:
+            block_until(lambda: "files/" in copy.findings(), logs=copy.findings)  # one failed read must be enough
+        except TimeoutError:
+            if lost := copy.lacks(objects):
+                raise
+    return lost
 
 
 @pytest.mark.parametrize(("count", "copies"), [(1, 1), *(pytest.param(n, 20, marks=pytest.mark.long) for n in (1, 4))])
