@@ -8,7 +8,7 @@ import subprocess
 import threading
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from random import Random
 
 import pytest
@@ -139,6 +139,17 @@ COPIERS = (
 """The first two are slowed down, so that the files are of different times."""
 
 
+def copy_around_compaction(server, folder, target):
+    """Copy the files that exist at the start: the packs after the next compaction, and all others before it."""
+    packs = [*folder.rglob("packs/*")]
+    subprocess.run(["rsync", "-a", "--exclude=packs/*", f"{folder}/", target], check=False, capture_output=True)
+    before = server.compactions()
+    block_until(server.compactions, lambda count: count > before)
+    for file in packs:
+        with suppress(FileNotFoundError):
+            shutil.copy2(file, target / file.relative_to(folder))
+
+
 def content_of(key):
     random = Random(key)
     return random.randbytes(random.choice((900, 3000, 5000, 5000, 9000, 20_000, 20_000, 300_000)))
@@ -186,11 +197,14 @@ def test_a_copy_under_writes_has_every_unchanged_object(folder, count, copies):
     change_settings(load(folders[0] / FILE_NAME), BUSY, write=True)
     with Server(*folders) as original, under_load(original) as kept:
         block_until(original.compactions)
-        for copier in itertools.islice(itertools.cycle(COPIERS), copies):
+        for copier in itertools.islice(itertools.cycle((*COPIERS, None)), copies):
             target.mkdir()
             unchanged |= {key: content_of(key) for key in [*kept]}
             counts["compactions"] -= original.compactions()
-            subprocess.run(["sh", "-c", copier, "sh", folder, target], check=False, capture_output=True)
+            if copier:
+                subprocess.run(["sh", "-c", copier, "sh", folder, target], check=False, capture_output=True)
+            else:
+                copy_around_compaction(original, folder, target)
             counts["compactions"] += original.compactions()
             with Server(*folders_in(target, count)) as copy:
                 copy.wait_whole(unchanged, user)
