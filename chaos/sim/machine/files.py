@@ -20,7 +20,7 @@ from typing import Any
 from chaos.crash.file_model import PAGE_BYTES
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive, Inode
 from chaos.sim.machine.network import NETWORK, os_error
-from chaos.sim.machine.scheduler import WORLD, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, Process, replace, wall_time
 
 USER = 1000
 """The owner of all files and processes."""
@@ -29,6 +29,7 @@ DRIVES: dict[str, Drive] = {}
 """By the path of their folder, with a final slash."""
 
 _inodes: dict[int, Inode] = {}  # by the descriptors of processes
+_holders: dict[int, Process] = {}
 _numbers: dict[tuple[int, int], tuple[int, int]] = {}
 _serials = itertools.count(1)
 _flock = fcntl.flock
@@ -89,6 +90,7 @@ def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
 
 
 def _hold(fd: int, inode: Inode | None) -> int:
+    _holders[fd] = WORLD.process
     WORLD.process.held[fd] = partial(_disable, fd)
     if inode is not None:
         _inodes[fd] = inode
@@ -104,7 +106,7 @@ def _disable(fd: int) -> None:
 
 def _forget(fd: int) -> None:
     _inodes.pop(fd, None)
-    WORLD.process.held.pop(fd, None)
+    _holders.pop(fd, WORLD.process).held.pop(fd, None)
 
 
 def _close(fd: int) -> None:
@@ -253,6 +255,14 @@ class _File(io.FileIO):
         super().close()
 
 
+def _open_file(opener: Callable[[Any, int], int] | None, path: Any, flags: int) -> int:
+    """`io.FileIO` refuses a folder, and closes its descriptor without calling `close`."""
+    fd = opener(path, flags) if opener else _open(path, flags, 0o666)
+    if stat.S_ISDIR(posix.fstat(fd).st_mode):
+        _forget(fd)
+    return fd
+
+
 def _open_object(
     file: Any,
     mode: str = "r",
@@ -270,7 +280,7 @@ def _open_object(
         opened = io.BytesIO(_system_file(str(file)).encode())
     else:
         file = file if isinstance(file, int) else os.fspath(file)
-        opened = _File(file, mode.replace("t", ""), closefd, opener or partial(_open, mode=0o666))
+        opened = _File(file, mode.replace("t", ""), closefd, partial(_open_file, opener))
         if buffering:
             kind = io.BufferedRandom if "+" in mode else io.BufferedReader if "r" in mode else io.BufferedWriter
             opened = kind(opened)

@@ -142,6 +142,24 @@ def rule_a_pause_stops_a_process_and_a_kill_releases_its_locks_without_running_i
             events.clear()
 
 
+def rule_the_end_of_a_process_spares_the_descriptors_that_it_has_given_up():
+    drive, passed = new_drive(), []
+
+    def main():
+        passed.append(os.open(drive.folder, os.O_RDONLY))
+        with fails_with(errno.EISDIR):
+            drive.folder.read_bytes()
+        threading.Event().wait()
+
+    process = WORLD.start_process("reader", drive.host, main)
+    time.sleep(1)
+    os.close(passed.pop())  # as a finalizer may
+    reused = [posix.open(drive.folder, os.O_RDONLY) for _ in range(2)]
+    WORLD.send_signal(process, signal.SIGKILL)
+    time.sleep(1)
+    assert [files.drive_of(fd) for fd in reused] == [drive, drive]
+
+
 def rule_a_cut_link_holds_bytes_back_until_the_keep_alive_ends():
     def echo():
         with socket.create_server(("", 7)) as listener, listener.accept()[0] as peer, suppress(OSError):
