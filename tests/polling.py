@@ -5,6 +5,7 @@ generous, and it is in real time also under a `MockClock`.
 """
 
 import inspect
+import shutil
 import time
 from collections.abc import Callable
 
@@ -51,3 +52,8 @@ def _pause_s(began: float, timeout_s: float, seen: object, logs: Callable = str)
     if waited_s > timeout_s:
         raise TimeoutError(f"the condition is not met after {timeout_s} s; last seen: {seen!r}{logs()}")
     return min(max(waited_s / 20, 0.001), 0.05)
+
+
+def remove_in_use(folder):
+    """Remove a folder while a process may still create and delete files in it."""
+    block_until(lambda: shutil.rmtree(folder, ignore_errors=True), lambda _: not folder.exists())

@@ -19,7 +19,7 @@ from cluster.local.supervisor import role_command
 from cluster.rpc.server import Channel
 from metaraft.protocol.messages import SERVICE, Method
 from tests.load import load_in_threads
-from tests.polling import block_until
+from tests.polling import block_until, remove_in_use
 from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
@@ -148,7 +148,7 @@ def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
         with writing(cluster, "b") as more:
             assert "chunk-2 was removed" in cluster.node("remove", "chunk-2")
             cluster.wait_for_nodes(4)
-            shutil.rmtree(folder / "chunk-3")
+            remove_in_use(folder / "chunk-3")
             block_until(lambda: cluster.pid("chunk-3") is None, logs=cluster.logs)
             assert "chunk-3 was removed" in cluster.node("remove", "chunk-3")
             cluster.wait_for_nodes(3)

@@ -7,6 +7,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -18,7 +19,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from tests.load import load_in_threads
-from tests.polling import block_until
+from tests.polling import block_until, remove_in_use
 from tests.probe.conftest import Http
 from tests.replicas import Replica, replicas_on
 from tests.seeded import random_bytes
@@ -38,6 +39,7 @@ class Site(LocalCluster):
             data = random_bytes(size)
             assert Http(self.access())("PUT", f"/objects/{size}", data).status == 201
             self.digests[f"{size}"] = hashlib.sha256(data).hexdigest()
+        time.sleep(1)  # simulated time: the third replica follows the acknowledgement
 
     def check(self) -> None:
         """Check that all objects have the same bytes."""
@@ -53,7 +55,7 @@ class Site(LocalCluster):
         """Replace the disk of a running daemon by an empty one; returns the line that the supervisor logs."""
         log = self.folder / "run" / "supervisor.log"
         before = log.stat().st_size
-        shutil.rmtree(self.disk(name))
+        remove_in_use(self.disk(name))
         self.disk(name).mkdir()
         ends = f"{name} ended with code 78"
         return block_until(
