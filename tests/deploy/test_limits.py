@@ -18,7 +18,6 @@ from tests.seeded import random_bytes
 
 ACCESS, SECRET = "limited-root", "secret-of-the-limited-root"
 BURSTS = ((16, 32 * MIB), (256, MIB))
-LATE_METADATA = re.compile(r"too busy to respond in time|meta-\d did not respond before the deadline")
 
 
 def limited(mib):
@@ -48,15 +47,6 @@ class Load:
         for transfer in (self.put, self.get):
             for count, size in BURSTS:
                 self.burst(transfer, bucket, count, size)
-
-
-def pause_for_metadata(response, attempts, **_):
-    """The seconds after which botocore repeats a request, if at all. Whether the metadata is in time depends on
-    the load of the machine. Any other refusal, such as one for lack of memory, fails the test."""
-    if response and attempts < 5 and LATE_METADATA.search(response[1].get("Error", {}).get("Message", "")):
-        print("repeated: the metadata was late")  # noqa: T201
-        return 1
-    return None
 
 
 @contextmanager
@@ -138,8 +128,6 @@ def test_each_of_three_hosts_takes_bursts_while_a_disk_is_repaired(engine, image
         host.wait_healthy()
     assert "memory limit of 512 MiB leaves" in hosts[2].retry("trilith", "status", "--all")
     loads = [Load(host) for host in hosts]
-    for load in loads:
-        load.s3.meta.events.register("needs-retry.s3", pause_for_metadata)
     for bucket in names:
         loads[0].s3.create_bucket(Bucket=bucket)
     hosts[0].retry("trilith", "bucket", "add", "coded", "--coded=2+1")
