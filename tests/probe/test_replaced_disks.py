@@ -7,7 +7,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -39,7 +38,8 @@ class Site(LocalCluster):
             data = random_bytes(size)
             assert Http(self.access())("PUT", f"/objects/{size}", data).status == 201
             self.digests[f"{size}"] = hashlib.sha256(data).hexdigest()
-        time.sleep(1)  # simulated time: the third replica follows the acknowledgement
+        disks = [self.disk(node.name) for node in self.config.chunkd]
+        block_until(lambda: len({len(replicas_on(disk)) for disk in disks}) == 1)  # third replicas arrive late
 
     def check(self) -> None:
         """Check that all objects have the same bytes."""
