@@ -296,8 +296,12 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
     elif (seeds := seeds or "3").isdecimal() and int(seeds):
         first = secrets.randbits(40)
         last = first + int(seeds) - 1
-    else:
+    elif "-" in seeds:
         first, last = _first_and_last(seeds)
+    else:
+        raise click.UsageError(f"--seeds must be a number above 0 or a range A-B, not {seeds!r}")
+    if not math.isfinite(options["seconds"]):
+        raise click.UsageError("--seconds must be a finite number")
     try:
         simulate_whole.Request(first, **options).plan()
         search.named([options["mutant"]] if options["mutant"] else [])
@@ -305,11 +309,13 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
         raise click.UsageError(str(error)) from error
     except KeyError as error:
         names = "; ".join(one.name for one in search.named([]) if one.simulate.__module__.endswith(".whole"))
-        raise click.UsageError(f"there is no mutant {error}; these seeds find: {names}") from error
+        raise click.UsageError(f"there is no mutant {error}; those of the whole product are: {names}") from error
     tallies, executed = [], defaultdict[str, set[int]](set)
     requests = (simulate_whole.Request(one, **options) for one in range(first, last + 1))
     for request, result in simulate_whole.simulate(requests, jobs):
         say(result.describe(request))
+        if not result.broken and not any(name.startswith(campaign.FAULT) for name in result.counts):
+            say(f"seed {result.seed} had no fault")
         tallies.append(result.tally())
         for file, lines in result.lines.items():
             executed[file].update(lines)

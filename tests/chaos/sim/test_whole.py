@@ -70,6 +70,14 @@ def test_a_violation_prints_the_command_that_repeats_it():
     assert first.stderr == again.stderr
 
 
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("seconds", [0, 4])
+def test_a_seed_without_a_fault_says_so(seconds):
+    words = ["whole", "--seed=1003", f"--seconds={seconds}", f"--with={ONE_FOLDER}", "--with=wrong-clock"]
+    result = CliRunner().invoke(main, words)
+    assert (result.exit_code, "seed 1003 had no fault" in result.stderr) == (0, seconds == 0)
+
+
 def test_seeds_make_each_choice_in_each_of_its_layouts():
     plans = [Request(seed).plan() for seed in range(600)]
     made = {(name, plan.layout) for plan in plans for name in str(plan).split()}
@@ -82,7 +90,7 @@ def test_given_choices_replace_those_of_the_seed():
 
 
 @pytest.mark.parametrize(
-    "words", ["--with=one-folder --with=cut-links", "--seeds=0", "--seed=1 --seeds=2", "--mutant=x"]
+    "words", ["--with=one-folder --with=cut-links", "--seeds=0", "--seed=1 --seeds=2", "--mutant=x", "--seconds=nan"]
 )
 def test_impossible_options_are_refused(words):
     assert CliRunner().invoke(main, ["whole", *words.split()]).exit_code == 2
