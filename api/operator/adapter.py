@@ -157,7 +157,8 @@ class AdaptedQuart(QuartTrio):
     response_class = OperatorResponse
     url_map_class = LazyMap  # type: ignore[assignment]  # it takes the same keywords
     url_rule_class = _ExactRule  # type: ignore[assignment]  # it takes the same keywords
-    handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's drops the Cancelled of a group
+    full_dispatch_request = quart.Quart.full_dispatch_request  # QuartTrio's catches a group that has a Cancelled
+    handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's handles one error of a group, and drops the rest
 
     def __init__(self) -> None:
         super().__init__(__name__, static_folder=None)
