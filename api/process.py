@@ -138,7 +138,8 @@ async def run_api(
 
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
-            extras = Pool(config, node, credentials, cluster_key, apps.process, counts, workers, apps.siblings.read)
+            metrics, on_crash = apps.siblings.read, apps.writer.note_crash
+            extras = Pool(config, node, credentials, cluster_key, apps.process, counts, workers, metrics, on_crash)
             apps.siblings.read = extras.metrics
             await extras.run(cores)
 

@@ -34,6 +34,9 @@ _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8 
 READY_VARIABLE = "TRILITH_READY_FD"
 """Environment variable with the file descriptor to which a role writes one byte when it serves."""
 
+CRASHED_VARIABLE = "TRILITH_AFTER_CRASH"
+"""Environment variable in which the supervisor tells a role that its last process did not end in order."""
+
 EXTRAS_VARIABLE = "TRILITH_EXTRA_PROCESSES"
 """Environment variable in which the supervisor allows its only API process to start extra processes under load."""
 

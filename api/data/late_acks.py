@@ -24,10 +24,13 @@ _log = get_logger("writer")
 _BATCH_MAX = 1000
 _QUEUE_MAX = 10_000
 _TRIES = 3
+_ZONES = 2
 
 
 class ShortReports:
-    """Reports chunks with too few replicas to any chunk daemon, where the steward reads them.
+    """Reports chunks with too few replicas to the chunk daemons, where the steward reads them.
+
+    Daemons keep reports in memory, so each report goes to two zones.
 
     The queue is bounded. After an overflow the next report has a flag, which makes the steward scan all chunks.
     """
@@ -43,8 +46,13 @@ class ShortReports:
         """Queue a chunk."""
         if len(self._queue) < _QUEUE_MAX:
             self._queue[chunk_id] = None
+            self._queued.set()
         else:
-            self._dropped += 1
+            self.note_dropped()
+
+    def note_dropped(self) -> None:
+        """Queue the flag that reports were lost."""
+        self._dropped += 1
         self._queued.set()
 
     async def run(self) -> None:
@@ -64,12 +72,14 @@ class ShortReports:
 
     async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
         """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""
-        is_up = {state.disk_id for state in self._nodes.status() if state.liveness == "up"}
-        for node in sorted(self._nodes.responding(), key=lambda node: node.disk_id not in is_up):
-            with suppress(TrilithError):
-                await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
-                return True
-        return False
+        states = {state.name: state for state in self._nodes.status()}
+        zones = set[str]()
+        for node in sorted(self._nodes.responding(), key=lambda node: states[node.name].liveness != "up"):
+            if len(zones) < _ZONES and (zone := states[node.name].zone) not in zones:
+                with suppress(TrilithError):
+                    await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
+                    zones.add(zone)
+        return bool(zones)
 
 
 class LateAcks:

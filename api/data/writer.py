@@ -11,6 +11,7 @@ Rules:
 * A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
 """
 
+import os
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import islice
@@ -31,6 +32,7 @@ from cluster.idle import tick
 from cluster.limits import CHUNK_BYTES
 from cluster.machine import whole_cores
 from cluster.memory import memory_budget
+from cluster.process import CRASHED_VARIABLE
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
@@ -124,6 +126,8 @@ class Writer:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the background tasks of uploads: transfers to disks, digests, and reports after the commit."""
+        if os.environ.pop(CRASHED_VARIABLE, ""):
+            self.note_crash()
         async with trio.open_nursery() as nursery:
             cores = max(2, whole_cores())
             self._shared = Resources(
@@ -149,6 +153,10 @@ class Writer:
                     self._free_memory(self._buffers.all_waiting)  # an upload may have held a buffer for too long by now
             finally:
                 self._shared = None
+
+    def note_crash(self) -> None:
+        """Have the steward count all chunks, because a process has died with its last transfers and their reports."""
+        self._short.note_dropped()
 
     async def class_scheme(self, name: str) -> Scheme | None:
         """The scheme of a storage class; None for the empty name of STANDARD. Raises Refused (InvalidStorageClass)."""

@@ -91,6 +91,7 @@ class Pool(trio.abc.AsyncResource):
     counts: Counts
     workers: WorkerStates
     own_metrics: Callable[[], ProcessMetrics]
+    on_crash: Callable[[], object]
 
     def __post_init__(self) -> None:
         self._connections = self.counts.connections
@@ -219,6 +220,8 @@ class Pool(trio.abc.AsyncResource):
             self._failures += 1
             self._paused_until = max(self._paused_until, trio.current_time() + PAUSE_S * self._failures)
             _log.warning("extra_process_failed", extra=extra.number, reason=f"it {describe_exit(end)}")
+            if extra.report:  # it may have taken uploads
+                self.on_crash()
         self._stop(extra)
         self._extras.remove(extra)
         extra.ended.set()

@@ -55,6 +55,7 @@ from cluster.log import get_logger
 from cluster.memory import announce_roles
 from cluster.ports import reachable
 from cluster.process import (
+    CRASHED_VARIABLE,
     READY_VARIABLE,
     end_with_parent,
     find_process,
@@ -514,6 +515,7 @@ class Supervisor:
     def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         command = child.command
+        has_crashed = child.process is not None and child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
         announce_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         first_step = as_fork(command, ready_writer) if forks else self._end_with_parent
@@ -526,7 +528,7 @@ class Supervisor:
                 stdout=child.log.open(),
                 stderr=subprocess.STDOUT,
                 cwd=self._config.base,
-                env={**os.environ, READY_VARIABLE: str(ready_writer)},
+                env={**os.environ, READY_VARIABLE: str(ready_writer), CRASHED_VARIABLE: "1" if has_crashed else ""},
                 pass_fds=(ready_writer,),
                 process_group=0,
                 preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl

@@ -248,6 +248,17 @@ def test_a_lost_extra_process_is_replaced_without_an_alert(simulated, name):
 
 
 @pytest.mark.simulated
+def test_all_chunks_are_counted_after_the_crash_of_an_extra_process(simulated):
+    def counts():
+        return (simulated.folder / "run/steward-1.log").read_text().count("under_replication_counted")
+
+    with simulated.busy():
+        before = block_until(counts)
+    os.kill(simulated.extra_pid(), signal.SIGKILL)
+    block_until(lambda: counts() > before)
+
+
+@pytest.mark.simulated
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGTERM"])
 def test_an_extra_process_completes_its_requests_and_ends_with_the_first(simulated, name):
     with simulated.busy():

@@ -6,6 +6,7 @@ reported.
 | event | a count follows |
 |---|---|
 | a daemon responds again, has restarted, or has lost reports | always |
+| a process that wrote chunks has crashed | always: daemons show that as lost reports |
 | this process has become the steward | always: it does not know what happened before |
 | a count was interrupted | always |
 | a reported chunk could not be restored | unless chunks are known to be short: those counts are repeated anyway |
@@ -21,16 +22,23 @@ from collections.abc import Iterable
 from api.data.nodes import NodeState
 from api.workers.throttle import SLEEP_PER_STEP
 
+CHUNK_S_MAX = 0.001
+"""A count that takes longer for each chunk has mostly waited, which does not put off the next count (chosen)."""
+
 
 class CountTriggers:
-    """The events since the last count began, in one term of a steward."""
+    """The events since the last count began, in one term of a steward.
+
+    At least `left_short` reported chunks could not be restored in that time.
+    """
 
     def __init__(self) -> None:
         self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
         self._able: set[bytes] = set()
         self._changed = False
         self._able_again = False
-        self._left_short = False
+        self._left = False
+        self.left_short = 0
         self._unfinished = False
         self._not_before = -math.inf
 
@@ -43,18 +51,22 @@ class CountTriggers:
         self._able_again |= not able <= self._able
         self._daemons, self._able = daemons, able
 
-    def note_left_short(self) -> None:
-        """A reported chunk could not be restored."""
-        self._left_short = True
+    def note_left(self, short: int, *, known_short: bool) -> None:
+        """Reported chunks still need work, and `short` of them lack replicas. `known_short` is true if the metadata
+        has a number of short chunks."""
+        self._left = True
+        self._changed |= short > 0 and not known_short
+        self.left_short = max(self.left_short, short)  # a chunk may be reported twice
 
     def note_begun(self) -> None:
         """A count has begun."""
-        self._changed = self._able_again = self._left_short = False
+        self._changed = self._able_again = self._left = False
+        self.left_short = 0
         self._unfinished = True
 
-    def note_scanned(self, now: float, took_s: float) -> None:
-        """The count has stopped reading chunks, at their end or by an error."""
-        self._not_before = now + SLEEP_PER_STEP * took_s
+    def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
+        """The count has stopped after so many chunks, at their end or by an error."""
+        self._not_before = now + SLEEP_PER_STEP * min(took_s, chunks * CHUNK_S_MAX)
 
     def note_finished(self) -> None:
         """The result of the count is stored."""
@@ -62,5 +74,5 @@ class CountTriggers:
 
     def is_due(self, now: float, *, known_short: bool) -> bool:
         """Whether a count is due. `known_short` is true if the last count found work that is not finished."""
-        wanted = self._able_again if known_short else self._left_short
+        wanted = self._able_again if known_short else self._left
         return (wanted or self._changed or self._unfinished) and now >= self._not_before

@@ -125,6 +125,7 @@ class Reconciler:
         self._unanswered: tuple[str, ...] = ()
         self._check_soon = False
         self._triggers = CountTriggers()
+        self._reporting = trio.Lock()
 
     def check_soon(self) -> None:
         """Schedule a check of all chunks, because some have a new number of replicas or are lost."""
@@ -172,8 +173,17 @@ class Reconciler:
         return POLL_S
 
     async def _restore_short(self) -> float:
-        more = await restore_short(self._nodes, self._timings, self._restore_named, self._triggers.note_left_short)
+        more = await restore_short(self._nodes, self._timings, self._restore_named, self._note_left)
         return 0.0 if more else POLL_S
+
+    async def _note_left(self, short: int) -> None:
+        """Store that reported chunks stay short. Their reports are about to go, and the next count may take hours."""
+        async with self._reporting:
+            is_known = (await self._read_space()).under_replicated is not None
+            self._triggers.note_left(short, known_short=is_known)
+            if short and not is_known:
+                with suppress_refused("LevelTooLow", "DisksChanged"):  # revision 0 keeps a running count valid
+                    await self._meta.commit(CountUnderReplicated(0, short, 0, self._progress.epoch))
 
     async def _restore_reported(self) -> float:
         await self.repair_reported()
@@ -396,7 +406,7 @@ class Reconciler:
         try:
             found = await self._progress.scan(scan, disks)
         finally:
-            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
+            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, self._progress.now.checked)
         self._unanswered = self._missed(found, running)
         for name in self._unanswered:
             note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
@@ -443,10 +453,14 @@ class Reconciler:
         return found
 
     async def _report_count(self, revision: int, found: Tally) -> None:
-        with suppress_refused("LevelTooLow"):
-            await self._meta.commit(CountUnderReplicated(revision, found.short, found.lost, self._progress.epoch))
+        async with self._reporting:
+            short = found.short
+            if not short and (short := self._triggers.left_short):  # the count may have passed their rows before
+                self._triggers.note_left(short, known_short=False)
+            with suppress_refused("LevelTooLow"):
+                await self._meta.commit(CountUnderReplicated(revision, short, found.lost, self._progress.epoch))
         self._lost.note_count(found)
-        _log.info("under_replication_counted", chunks=found.short, lost=found.lost)
+        _log.info("under_replication_counted", chunks=short, lost=found.lost)
 
     async def _read_space(self) -> SpaceInfo:
         return await self._nodes.space.read(since=trio.current_time())

@@ -22,7 +22,7 @@ from api.steward.repair.count import add_plan
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import Replicas
-from api.workers.throttle import SLEEP_PER_STEP, throttled
+from api.workers.throttle import SLEEP_PER_STEP
 from api.workers.worker import note_progress
 from cluster.limits import MIB
 from cluster.tasks import open_calls
@@ -89,6 +89,7 @@ class Scanner:
         self._query = query_of(scan, disks)
         self._reading = trio.Lock()
         self._read_at = 0.0
+        self._located_s = 0.0
         self._in_progress: set[Place] = set()
         self._batches = 0
         self._batch_ended = trio.Event()
@@ -201,9 +202,14 @@ class Scanner:
     async def _examine(
         self, page: ChunksFound, part: SliceScan
     ) -> tuple[list[Located], list[tuple[Located, ChunkPlan]]]:
-        """Locate the chunks of a page, and plan those that may need work."""
-        async with throttled():
-            located = await self._replicas.locate(page.chunks)
+        """Locate the chunks of a page, and plan those that may need work. The pause follows the quicker of the last
+        two pages: busy disks slow down both, while a single slow page has waited for a daemon that hung."""
+        began, before_s = trio.current_time(), self._located_s
+        located = await self._replicas.locate(page.chunks)
+        self._located_s = trio.current_time() - began
+        pause_s = SLEEP_PER_STEP * min(before_s, self._located_s)
+        note_progress(pause_s)
+        await trio.sleep(pause_s)
         placed = len(located) if self._scan.places_all else _part_of(SAMPLED_MAX, part) - part.tally.chunks
         planned = [one for number, one in enumerate(located) if number < placed or not one.is_sound(self._disks)]
         return located, self._replicas.plan(planned, self._disks)

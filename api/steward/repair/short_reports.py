@@ -20,12 +20,15 @@ TRIES = 3
 type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
 """Restores the chunks with these ids."""
 
+type OnLeft = Callable[[int], Awaitable[None]]
+"""Takes the number of chunks that still have too few replicas."""
 
-async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: Callable[[], object]) -> bool:
+
+async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: OnLeft) -> bool:
     """Restore the chunks in one page of each daemon's reports, and return whether more reports wait.
 
     `on_left` is called if a chunk still has too few replicas, or has one that should move to another zone. Raises what
-    `restore` raises.
+    `restore` and `on_left` raise; the daemon then keeps its reports.
     """
     reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
     waiting = False
@@ -37,16 +40,15 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
             continue
         if not chunk_ids:
             continue
-        if not await _restore_all(chunk_ids, timings, restore):
-            on_left()
+        await _restore_all(chunk_ids, timings, restore, on_left)
         with suppress(TrilithError):  # after an error the same reports are read again
             await node.next_short(chunk_ids, deadline=trio.current_time() + timings.metadata_deadline_s)
             waiting |= more
     return waiting
 
 
-async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore) -> bool:
-    """Restore the chunks, with retries. Returns whether nothing is left to do for them."""
+async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore, on_left: OnLeft) -> None:
+    """Restore the chunks, with retries."""
     work = await restore(chunk_ids)
     crowded, without_disk = work.crowded, 0
     for _ in range(TRIES - 1):
@@ -55,4 +57,5 @@ async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Re
         without_disk += work.short - len(work.failed)
         await trio.sleep(timings.reconnect_s)
         work = await restore(work.failed)
-    return not (work.short or without_disk or crowded)
+    if work.short or without_disk or crowded:
+        await on_left(work.short + without_disk)

@@ -21,7 +21,7 @@ def after_count() -> CountTriggers:
     triggers.note_nodes([node()])
     assert triggers.is_due(0, known_short=False)
     triggers.note_begun()
-    triggers.note_scanned(10, 10)
+    triggers.note_scanned(10, 10, 100_000)
     triggers.note_finished()
     return triggers
 
@@ -48,7 +48,7 @@ def test_changes_of_a_daemon(states: list[NodeState], if_whole: bool, if_short: 
 
 def test_chunks_that_stay_short_are_counted_once() -> None:
     triggers = after_count()
-    triggers.note_left_short()
+    triggers.note_left(1, known_short=True)
     assert [triggers.is_due(40, known_short=known) for known in (False, True)] == [True, False]
 
 
@@ -56,3 +56,16 @@ def test_an_interrupted_count_is_repeated() -> None:
     triggers = after_count()
     triggers.note_begun()
     assert triggers.is_due(40, known_short=False)
+
+
+def test_a_count_follows_when_the_first_chunks_stay_short() -> None:
+    triggers = after_count()
+    triggers.note_left(1, known_short=False)
+    assert triggers.is_due(40, known_short=True)
+
+
+def test_a_count_that_has_waited_for_a_daemon_does_not_put_off_the_next() -> None:
+    triggers = after_count()
+    triggers.note_scanned(10, 10, 100)
+    triggers.note_nodes([node(boot=b"2")])
+    assert triggers.is_due(11, known_short=False)

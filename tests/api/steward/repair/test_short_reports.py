@@ -10,6 +10,7 @@ import trio
 
 from api.data import late_acks
 from api.steward.repair import reconciler
+from api.steward.repair.progress import Progress
 from api.steward.repair.reconciler import Reconciler
 from api.workers.worker import run_workers
 from chunkd.store import short_chunks
@@ -17,7 +18,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
-from tests.polling import until
+from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes
 
 
@@ -159,3 +160,33 @@ async def test_a_replica_moves_to_the_zone_whose_put_failed(tmp_path: Path, monk
         await o.put("k", random_bytes(DATA_BYTES))
         others = {client.disk_id for client in o.disks.clients[2:]}
         await until(lambda: all(len(row.holders) == 3 and others < {*row.holders} for row in rows(o).values()))
+
+
+async def test_a_report_is_kept_in_two_zones(tmp_path, monkeypatch):
+    async with steward(tmp_path, nodes=4, zones="aabc") as (o, _):
+        monkeypatch.setattr(o.disks.clients[3], "put", refuse)
+        await o.put("k", random_bytes(DATA_BYTES))
+        await until(lambda: len({one.zone for one in o.disks.nodes.status() if one.status and one.status.short}) == 2)
+
+
+async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier_count(tmp_path, monkeypatch):
+    scan, scanned, may_end = Progress.scan, trio.Event(), trio.Event()
+
+    async def long_scan(*arguments):
+        found = await scan(*arguments)
+        scanned.set()
+        await may_end.wait()
+        return found
+
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        monkeypatch.setattr(Progress, "scan", long_scan)
+        await o.disks.clients[1].note_short([], dropped=True, deadline=trio.current_time() + PATIENCE_S)
+        await scanned.wait()
+        await stop_daemon(o, 0)
+        await o.put("k", random_bytes(DATA_BYTES))
+        await until(lambda: counts)
+        may_end.set()
+        await until(lambda: len(counts) >= 3)
+        assert set(counts) == {1}
+        await o.disks.start(0)
+        await until(lambda: not counts[-1])
