@@ -113,9 +113,8 @@ def require_reachable_name(host: str) -> None:
     if found.is_unspecified:
         raise Refused("BadAddress", f"other hosts cannot connect to {host}: use one address of this host")
     if found.is_loopback:
-        raise Refused(
-            "BadAddress", f"{host} is {place} on this host (/etc/hosts), which others cannot reach: use its address"
-        )
+        what = "a loopback address of this host" if host == place else f"{place} on this host (/etc/hosts)"
+        raise Refused("BadAddress", f"{host} is {what}, which others cannot reach: use its address in the network")
 
 
 def own_addresses() -> list[str]:
