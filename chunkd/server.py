@@ -227,7 +227,8 @@ class ChunkServer:
         return b""
 
     async def _next_short(self, request: Request) -> bytes:
-        return _encode(messages.ChunkPage(*self._short.next_page(decode(request, messages.NextShortRequest).done)))
+        body = decode(request, messages.NextShortRequest)
+        return _encode(messages.ChunkPage(*self._short.next_page(body.done, body.counted)))
 
     async def _present(self, request: Request) -> bytes:
         body = decode(request, messages.PresentRequest)
@@ -291,6 +292,7 @@ class ChunkServer:
                 errors=self._store.health.errors,
                 short=len(self._short),
                 short_dropped=self._short.dropped,
+                awaits_count=self._short.counted < self._short.dropped,
                 volume=capacity.volume,
                 volume_total=capacity.volume_space[0],
                 volume_free=capacity.volume_space[1],

@@ -35,7 +35,7 @@ READY_VARIABLE = "TRILITH_READY_FD"
 """Environment variable with the file descriptor to which a role writes one byte when it serves."""
 
 CRASHED_VARIABLE = "TRILITH_AFTER_CRASH"
-"""Environment variable in which the supervisor tells a role that its last process did not end in order."""
+"""Environment variable that tells a role or the supervisor that its last process did not end in order."""
 
 EXTRAS_VARIABLE = "TRILITH_EXTRA_PROCESSES"
 """Environment variable in which the supervisor allows its only API process to start extra processes under load."""

@@ -39,7 +39,6 @@ class ShortReports:
         self._nodes = nodes
         self._timings = config.timings
         self._queue: dict[bytes, None] = {}
-        self._dropped = 0
         self._queued = trio.Event()
 
     def add(self, chunk_id: bytes) -> None:
@@ -52,21 +51,21 @@ class ShortReports:
 
     def note_dropped(self) -> None:
         """Queue the flag that reports were lost."""
-        self._dropped += 1
+        self._nodes.dropped_reports += 1
         self._queued.set()
 
     async def run(self) -> None:
         """Report until cancelled: at once, and then once per `timings.late_acks_s`."""
         while True:
             await self._queued.wait()
-            ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._dropped
+            ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._nodes.dropped_reports
             if not await self._report(ids, dropped=dropped > 0):
                 await trio.sleep(self._timings.reconnect_s)
                 continue
-            self._dropped -= dropped
+            self._nodes.dropped_reports -= dropped
             for chunk_id in ids:
                 del self._queue[chunk_id]
-            if not self._queue and not self._dropped:
+            if not self._queue and not self._nodes.dropped_reports:
                 self._queued = trio.Event()
             await trio.sleep(self._timings.late_acks_s)
 
@@ -79,6 +78,8 @@ class ShortReports:
                 with suppress(TrilithError):
                     await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
                     zones.add(zone)
+                    if dropped:  # otherwise this process would not know of the loss until its next poll
+                        await self._nodes.read_status(node)
         return bool(zones)
 
 

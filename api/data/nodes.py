@@ -134,6 +134,7 @@ class Nodes:
         self.space = SpaceView(meta, config)
         self.freeing = Freeing()
         self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
+        self.dropped_reports = 0  # of short chunks, until a daemon knows of their loss
         self.is_extra = False  # an extra process reports its workers to its first process instead (`api.extras`)
         self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace
         self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
@@ -434,7 +435,7 @@ class Nodes:
         while True:
             began = trio.current_time()
             try:
-                status = await self._read_status(node) if node.connected else None
+                status = await self.read_status(node) if node.connected else None
                 started = isinstance(status, NodeStatus) and status.boot != boot
                 if started or not isinstance(status, NodeStatus) or _needs_attention(status):
                     note_activity()
@@ -530,7 +531,7 @@ class Nodes:
         if self._registered.issuperset(self._nodes):
             self._all_registered.set()
 
-    async def _read_status(self, node: ChunkClient) -> NodeStatus | TrilithError:
+    async def read_status(self, node: ChunkClient) -> NodeStatus | TrilithError:
         """The daemon's status, or the error of the call.
 
         The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
@@ -568,4 +569,5 @@ class Nodes:
 
 
 def _needs_attention(status: NodeStatus) -> bool:
-    return status.state != "ok" or bool(status.nearly_full or status.short or status.bad or status.missing)
+    needs_repair = status.short or status.awaits_count or status.bad or status.missing
+    return status.state != "ok" or bool(status.nearly_full or needs_repair)

@@ -584,10 +584,12 @@ class ChunkClient:
         Raises Refused (NoSuchMethod) if its program does not have this call yet."""
         await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline, "", 1)
 
-    async def next_short(self, done: Sequence[bytes] = (), *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
+    async def next_short(
+        self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
+    ) -> tuple[tuple[bytes, ...], bool]:
         """Let the daemon forget the reported chunks that are `done`; the oldest of the others, and whether more
-        follow."""
-        body = messages.NextShortRequest(tuple(done))
+        follow. `counted` is as in `messages.NextShortRequest`."""
+        body = messages.NextShortRequest(tuple(done), counted)
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline, "", 1)
         return page.ids, page.more
 

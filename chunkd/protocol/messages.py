@@ -325,9 +325,11 @@ class NoteShortRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Forget the ids that are `done`, and return a `ChunkPage` with the oldest of the others."""
+    """Forget the ids that are `done`, and return a `ChunkPage` with the oldest of the others. `counted` is the
+    `NodeStatus.short_dropped` at the start of a count that has finished."""
 
     done: ChunkIds
+    counted: int = 0
 
 
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -466,3 +468,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """What its drive needs for a sync (`cluster.waits.UsualSync`); 0: not known."""
     folder: bytes = b""
     """Where readers on its host find its files (`chunkd.protocol.cached_files`). Empty if they must ask for each."""
+    awaits_count: bool = False
+    """Whether reports of short chunks were lost, and the steward has not counted all chunks since."""

@@ -12,10 +12,11 @@ PAGE = 1000
 
 
 class ShortChunks:
-    """A bounded set of chunk ids, oldest first. `dropped` grows whenever one is lost, here or at a writer."""
+    """A bounded set of chunk ids, oldest first. `dropped` grows whenever one is lost, here or at a writer.
+    The steward's last count has made up for `counted` of these losses."""
 
     def __init__(self) -> None:
-        self.dropped = 0
+        self.dropped = self.counted = 0
         self._ids: dict[bytes, None] = {}
 
     def __len__(self) -> int:
@@ -30,8 +31,10 @@ class ShortChunks:
             elif chunk_id not in self._ids:
                 self.dropped += 1
 
-    def next_page(self, done: Iterable[bytes]) -> tuple[tuple[bytes, ...], bool]:
+    def next_page(self, done: Iterable[bytes], counted: int = 0) -> tuple[tuple[bytes, ...], bool]:
         """Forget those that are done; the oldest of the others, and whether more follow."""
+        if self.counted < counted <= self.dropped:  # a higher number is from before a restart
+            self.counted = counted
         for chunk_id in done:
             self._ids.pop(chunk_id, None)
         return tuple(islice(self._ids, PAGE)), len(self._ids) > PAGE

@@ -41,9 +41,9 @@ def prepare_forks() -> bool:
     return True
 
 
-def as_fork(command: list[str], ready: int | None = None) -> Callable[[], None]:
+def as_fork(command: list[str], ready: int | None = None, /, **variables: str) -> Callable[[], None]:
     """A `preexec_fn` that runs a `role_command` in the child, in place of the exec. Like `end_with_parent`, it ends the
-    child with this thread. `ready` is the pipe for `notify_ready`."""
+    child with this thread. `ready` is the pipe for `notify_ready`. The `variables` are added to its environment."""
     tie = end_with_parent()
 
     def run() -> NoReturn:
@@ -52,6 +52,7 @@ def as_fork(command: list[str], ready: int | None = None) -> Callable[[], None]:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             tie()
             _leave_parent(command, ready)
+            os.environ.update(variables)
             code = _import_main(sys.argv[0])()
             atexit._run_exitfuncs()
         except BaseException:  # noqa: BLE001 - the callers on the stack belong to the parent

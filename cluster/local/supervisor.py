@@ -228,6 +228,7 @@ class Supervisor:
         self._say_to_person = say
         self._file = Path(config.base, FILE_NAME)
         self._ports = ports
+        self._follows_crash = bool(os.environ.pop(CRASHED_VARIABLE, ""))
         self._end_with_parent = end_with_parent()
         self._ending = False
         self.changed = trio.Event()
@@ -512,13 +513,19 @@ class Supervisor:
             if not child.stopping.is_set() and not child.paused:
                 child.wanted = trio.Event()
 
+    def _has_crashed(self, child: Child) -> bool:
+        """Whether a child's last process did not end in order, under this supervisor or the one before."""
+        if child.process is None:
+            return self._follows_crash or os.path.lexists(self._pid_file(child.name))
+        return child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
+
     def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         command = child.command
-        has_crashed = child.process is not None and child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
+        variables = {CRASHED_VARIABLE: "1" if self._has_crashed(child) else ""}
         announce_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        first_step = as_fork(command, ready_writer) if forks else self._end_with_parent
+        first_step = as_fork(command, ready_writer, **variables) if forks else self._end_with_parent
         # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
         # group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
@@ -528,7 +535,7 @@ class Supervisor:
                 stdout=child.log.open(),
                 stderr=subprocess.STDOUT,
                 cwd=self._config.base,
-                env={**os.environ, READY_VARIABLE: str(ready_writer), CRASHED_VARIABLE: "1" if has_crashed else ""},
+                env={**os.environ, **variables, READY_VARIABLE: str(ready_writer)},
                 pass_fds=(ready_writer,),
                 process_group=0,
                 preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl

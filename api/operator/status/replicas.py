@@ -9,6 +9,7 @@ until that disk is absent. So the status adds what can be known at once:
   ids are hashes, so the page is a random sample. In a small cluster it has all chunks.
 
 If replicas are in doubt and the sample is incomplete, the number of chunks with too few replicas is only a lower bound.
+So it is after a writer has crashed or reports have overflowed, until the steward has counted all chunks.
 """
 
 from collections import defaultdict
@@ -66,7 +67,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             report.add("degraded", f"{text}. Upload {which} again, or delete {which}", "check")
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
-        _report_short(short, report, repair_command(survey) if are_disks_up else (), has_codings=has_codings)
+        has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
+        _report_short(short, report, repair_command(survey) if has_remedy else (), has_codings=has_codings)
     report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
     report_repair(survey, space, report)
 
@@ -134,7 +136,16 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     short, lost = max(short, stored.chunks or 0), max(lost, stored.lost)
     is_unknown = stored.chunks is None or is_searching or (is_uncounted and not is_complete)
+    is_unknown |= _awaits_count(survey, space)
     return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
+
+
+def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:
+    """Whether a steward has yet to make up for lost reports. With one disk, no replica follows its commit."""
+    has_steward = bool(survey.config.steward or survey.workers.steward)
+    newest = map(survey.nodes.last_status, survey.nodes.responding())  # a daemon may have just been told
+    are_lost = survey.nodes.dropped_reports > 0 or any(one and one.awaits_count for one in (*survey.statuses, *newest))
+    return are_lost and has_steward and len(disks_in_use(space)) > 1
 
 
 def _count(

@@ -21,6 +21,7 @@ from collections.abc import Iterable
 
 from api.data.nodes import NodeState
 from api.workers.throttle import SLEEP_PER_STEP
+from chunkd.protocol.messages import NodeStatus
 
 CHUNK_S_MAX = 0.001
 """A count that takes longer for each chunk has mostly waited, which does not put off the next count (chosen)."""
@@ -34,6 +35,7 @@ class CountTriggers:
 
     def __init__(self) -> None:
         self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
+        self._at_begin = self._counted = self._daemons
         self._able: set[bytes] = set()
         self._changed = False
         self._able_again = False
@@ -63,6 +65,7 @@ class CountTriggers:
         self._changed = self._able_again = self._left = False
         self.left_short = 0
         self._unfinished = True
+        self._at_begin = self._daemons
 
     def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
         """The count has stopped after so many chunks, at their end or by an error."""
@@ -71,6 +74,11 @@ class CountTriggers:
     def note_finished(self) -> None:
         """The result of the count is stored."""
         self._unfinished = False
+        self._counted = self._at_begin
+
+    def is_counted(self, status: NodeStatus) -> bool:
+        """Whether a whole count has followed the last loss of a report that this daemon knows of."""
+        return (status.disk_id, status.boot, status.short_dropped) in self._counted
 
     def is_due(self, now: float, *, known_short: bool) -> bool:
         """Whether a count is due. `known_short` is true if the last count found work that is not finished."""

@@ -45,7 +45,7 @@ from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import OnSurplus, Replicas, Work
 from api.steward.repair.shared_scans import SharedScans
-from api.steward.repair.short_reports import restore_short
+from api.steward.repair.short_reports import confirm_count, restore_short
 from api.workers.throttle import SharedPace
 from api.workers.worker import Worker, note_error, note_postponed
 from cluster.backoff import Backoff
@@ -173,6 +173,7 @@ class Reconciler:
         return POLL_S
 
     async def _restore_short(self) -> float:
+        await confirm_count(self._nodes, self._timings, self._triggers)
         more = await restore_short(self._nodes, self._timings, self._restore_named, self._note_left)
         return 0.0 if more else POLL_S
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 import trio
 
 from api.data.nodes import Nodes
+from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.replicas import Work
 from api.workers.worker import note_error
 from cluster.errors import TrilithError
@@ -45,6 +46,14 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
             await node.next_short(chunk_ids, deadline=trio.current_time() + timings.metadata_deadline_s)
             waiting |= more
     return waiting
+
+
+async def confirm_count(nodes: Nodes, timings: Timings, triggers: CountTriggers) -> None:
+    """Tell the daemons that have lost reports when a count has made up for them. Until then the status is degraded."""
+    for node in nodes.responding():
+        if (status := nodes.last_status(node)) and status.awaits_count and triggers.is_counted(status):
+            with suppress(TrilithError):  # the next call tries again
+                await node.next_short(counted=status.short_dropped, deadline=trio.current_time() + timings.connect_s)
 
 
 async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore, on_left: OnLeft) -> None:

@@ -142,8 +142,10 @@ class SimulatedClient(ChunkClient):
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         await self._deliver(lambda: self._daemon.short.add(ids, dropped=dropped), deadline)
 
-    async def next_short(self, done: Sequence[bytes] = (), *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
-        return await self._deliver(lambda: self._daemon.short.next_page(done), deadline)
+    async def next_short(
+        self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
+    ) -> tuple[tuple[bytes, ...], bool]:
+        return await self._deliver(lambda: self._daemon.short.next_page(done, counted), deadline)
 
     async def status(
         self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False

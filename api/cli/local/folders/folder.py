@@ -26,7 +26,7 @@ from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
-from cluster.process import remove_pid, use_one_heap, write_pid
+from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
 from cluster.volumes import depth_of, is_mount_point
 from cluster.work_folder import COPY_FILE, INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
 
@@ -157,6 +157,8 @@ class Folder:
             if self._lock is None:
                 with suppress(FileNotFoundError):
                     self._lock = take_lock(self.path / RUN_NAME, creates=False)
+                    if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server left without `withdraw`
+                        os.environ[CRASHED_VARIABLE] = "1"
             look = _look_at(self.path)
         except OSError:
             self.release()  # the drive must be free to be unmounted
