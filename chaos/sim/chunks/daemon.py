@@ -51,6 +51,7 @@ class Daemon:
 
     def start(self) -> None:
         """Start the process: it has forgotten all acknowledgements, and what readers and writers reported."""
+        assert not self.disk.lost, "it would acknowledge files that the checks count as gone"
         self.starts += 1
         self.running = True
         self.failed = False

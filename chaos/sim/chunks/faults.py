@@ -57,7 +57,7 @@ class Faults:
         """Repair everything but what the product must repair."""
         for daemon in self._cluster.daemons.values():
             daemon.disk.capacity = float("inf")
-            if daemon.failed or (not daemon.running and not daemon.disk.lost):
+            if (daemon.failed or not daemon.running) and not daemon.disk.lost:
                 daemon.start()
             self._world.arrive_late(self._until(SCRUB_S), daemon.scrub)
 
