@@ -262,7 +262,16 @@ class SnapshotState(CheckedState):
             self._read_version(GetObject(alias, key, False, Which.of(later)), None)
         old, new, diff = objects_of(copy), objects_of(past.present), self.answer(DiffBucket(name, point))
         changed = [one.key for one in diff.differences] if isinstance(diff, DiffFound) else diff
-        self._expect(f"the diff of {alias}", changed, [key for key in KEYS if old.get(key) != new.get(key)])
+        expected = {key for key in KEYS if old.get(key) != new.get(key)}
+        if not self._buckets[name].encrypts_existing:  # a plain object differs from its encrypted copy
+            expected |= {
+                key for key in old.keys() - expected if self._is_plain(alias, key) != self._is_plain(name, key)
+            }
+        self._expect(f"the diff of {alias}", changed, sorted(expected))
+
+    def _is_plain(self, bucket: str, key: str) -> bool:
+        found = self.answer(GetObject(bucket, key, False))
+        return isinstance(found, ObjectFound) and found.version.encryption is None
 
     def _read_version(self, query: GetObject, expected: Shown | None) -> None:
         found = self.answer(query)
