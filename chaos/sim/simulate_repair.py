@@ -54,6 +54,10 @@ FILES = 2400
 CHUNKS_PER_S = 2
 """The ceiling. A repair then takes several horizons."""
 
+AHEAD_MAX = 8
+"""Other files that a steward may make before one of its urgent files. The stewards share the ceiling evenly, so the
+order holds only within each of them."""
+
 PATIENCE_S = 600.0
 
 
@@ -88,6 +92,9 @@ class _Story:
         self._stewards = [Process(world, f"steward{number}") for number in range(STEWARDS)]
         self._made = Counter[str]()  # files by steward, since the last loss
         self._wanted: set[bytes] = set()  # files that the present search has yet to make
+        self._urgent: set[bytes] = set()  # files of the chunks that lack two
+        self._first_urgent: set[bytes] = set()  # the same, at the time of the loss
+        self._ahead = Counter[str]()  # other files by steward, while there are urgent ones
         self._ended: set[tuple[int, int | None]] = set()  # by scan and slice
         self._progress = RepairProgress(b"", "counting", 0, 0)
 
@@ -130,9 +137,9 @@ class _Story:
         await trio.sleep(20)
         self._wanted.clear()
         await self._remove(second)
-        urgent = len(self._lacking(2))
-        await self._until(lambda: self._made.total() >= urgent + 8 * STEWARDS)
-        self._require("order", "other chunks went before those that lack two files", holds=not self._lacking(2))
+        self._urgent = self._first_urgent = self._lacking(2)
+        files = len(self._urgent) + AHEAD_MAX * STEWARDS
+        await self._until(lambda: self._made.total() >= files and not self._urgent)
         now = self._progress.scan
         self._require("progress", "the search began anew", holds=bool(scan and now and scan.number == now.number))
         await self._until(lambda: self._progress.step == "done")
@@ -152,6 +159,8 @@ class _Story:
                 self._require("horizon", "a copy was committed too late", holds=seen >= self._space().horizon)
                 self._made[steward] += sum(len(one.acks) for one in chunks)
                 self._wanted.difference_update(one.chunk_id for one in chunks)
+                if self._urgent:
+                    self._check_order(steward, {one.chunk_id for one in chunks})
             case ReportSlices(slices=slices):
                 scan = self._progress.scan
                 for part in slices if scan is not None and scan.chunks == "short" else ():
@@ -160,6 +169,12 @@ class _Story:
                 self._progress = progress
                 if progress.step == "done":
                     self._require("status", "the repair is done, and a chunk lacks files", holds=not self._lacking(1))
+
+    def _check_order(self, steward: str, made: set[bytes]) -> None:
+        is_in_order = made.isdisjoint(self._urgent) or self._ahead[steward] <= AHEAD_MAX
+        self._require("order", "other chunks went before those that lack two files", holds=is_in_order)
+        self._ahead[steward] += len(made - self._first_urgent)
+        self._urgent = self._lacking(2)
 
     def _check_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
         if not has_ended:

@@ -11,6 +11,7 @@ Rules:
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import batched
 
 import trio
@@ -91,7 +92,7 @@ class Scanner:
         self._read_at = 0.0
         self._located_s = 0.0
         self._in_progress: set[Place] = set()
-        self._batches = 0
+        self._batches = self._urgent_batches = 0
         self._batch_ended = trio.Event()
 
     async def run(self, parts: Sequence[SliceScan]) -> None:
@@ -106,10 +107,11 @@ class Scanner:
                 nursery.start_soon(self._restore_urgent, parts, ended)
                 with trio.move_on_after(HEAD_START_S):
                     await ended.wait()
-            await self._work(parts, self._query, 1)
+            await self._work(parts, self._query, is_urgent=False)
 
     async def _restore_urgent(self, parts: Sequence[SliceScan], ended: trio.Event) -> None:
-        await self._work([replace(part, cursor=b"") for part in parts], replace(self._query, lacking=2), 2)
+        anew = [replace(part, cursor=b"") for part in parts]
+        await self._work(anew, replace(self._query, lacking=2), is_urgent=True)
         ended.set()
 
     async def _count(self, part: SliceScan) -> None:
@@ -129,7 +131,7 @@ class Scanner:
             tally.chunks += len(page.chunks)
             part.cursor = page.cursor
 
-    async def _work(self, parts: Sequence[SliceScan], query: ListChunks, windows: int) -> None:
+    async def _work(self, parts: Sequence[SliceScan], query: ListChunks, *, is_urgent: bool) -> None:
         async with open_calls() as nursery:
             for part in parts:
                 cursor, earlier = part.cursor, list[trio.Event]()
@@ -143,7 +145,8 @@ class Scanner:
                         continue
                     for batch in batched(chunks, self._batch_size(chunks), strict=False):
                         earlier.append(trio.Event())
-                        nursery.start_soon(self._work_on, await self._admit(batch, windows), part, earlier[-1])
+                        admitted = await self._admit(batch, is_urgent=is_urgent)
+                        nursery.start_soon(partial(self._work_on, admitted, part, earlier[-1], is_urgent=is_urgent))
                     passed = trio.Event()
                     nursery.start_soon(self._advance, part, cursor, earlier, passed)
                     chunks, earlier = [], [passed]
@@ -153,17 +156,24 @@ class Scanner:
         size = max(1, by_bytes, CHUNKS_PER_DISK * len(self._disks.places) // BATCHES_MIN)
         return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
-    async def _admit(self, batch: Sequence[ListedChunk], windows: int) -> list[ListedChunk]:
-        """Wait until a further batch may begin, and return its chunks that are not in progress already."""
+    async def _admit(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
+        """Wait until a further batch may begin, and return its chunks that are not in progress already. Other
+        batches wait for the urgent ones, which they would overtake in the queues of the disks and the ceiling."""
+        windows = 2 if is_urgent else 1
         chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.places)
-        while self._batches >= windows * BATCHES_MIN and len(self._in_progress) >= chunks_max:
+        while (self._urgent_batches and not is_urgent) or (
+            self._batches >= windows * BATCHES_MIN and len(self._in_progress) >= chunks_max
+        ):
             await self._batch_ended.wait()
         new = {chunk.place: chunk for chunk in batch if chunk.place not in self._in_progress}
         self._in_progress.update(new)
         self._batches += 1
+        self._urgent_batches += is_urgent
         return [*new.values()]
 
-    async def _work_on(self, chunks: Sequence[ListedChunk], part: SliceScan, ended: trio.Event) -> None:
+    async def _work_on(
+        self, chunks: Sequence[ListedChunk], part: SliceScan, ended: trio.Event, *, is_urgent: bool
+    ) -> None:
         async def note_made(sizes: Sequence[int]) -> None:
             part.tally.made += len(sizes)
             part.tally.made_bytes += sum(sizes)
@@ -176,6 +186,7 @@ class Scanner:
             await self._replicas.restore(chunks, self._disks, note_made, spread=self._scan.chunks == "short")
         self._in_progress.difference_update(chunk.place for chunk in chunks)
         self._batches -= 1
+        self._urgent_batches -= is_urgent
         self._batch_ended.set()
         self._batch_ended = trio.Event()
         ended.set()

@@ -24,7 +24,8 @@ BROKEN = {
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.slow if seed == 1 else pytest.mark.exhaustive) for seed in range(6)]
+    "seed",
+    [pytest.param(seed, marks=pytest.mark.slow if seed == 1 else pytest.mark.exhaustive) for seed in (*range(6), 18)],
 )
 def test_lost_disks_are_repaired_by_all_rules(seed):
     assert not simulate(seed).broken
