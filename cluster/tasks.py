@@ -28,14 +28,20 @@ async def open_tasks() -> AsyncIterator[trio.Nursery]:
 @asynccontextmanager
 async def open_calls() -> AsyncIterator[trio.Nursery]:
     """A nursery whose tasks may fail too. The first TrilithError of the block or of a task is raised as it is, unless
-    there are other exceptions."""
+    there are other exceptions. A cancellation from outside goes first, because its scope would leave the errors in a
+    group."""
     try:
         async with trio.open_nursery() as nursery:
             yield nursery
-    except ExceptionGroup as errors:
-        if all(isinstance(error, TrilithError) for error in errors.exceptions):
-            raise errors.exceptions[0] from None
-        raise
+    except BaseExceptionGroup as errors:
+        if errors.split((TrilithError, trio.Cancelled))[1] is not None:
+            raise
+        raise first_error(errors.subgroup(trio.Cancelled) or errors) from None
+
+
+def first_error(error: BaseException) -> BaseException:
+    """The first exception in nested groups."""
+    return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cluster.errors import Refused
-from cluster.tasks import in_thread, open_tasks
+from cluster.tasks import in_thread, open_calls, open_tasks
 
 
 async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_group():
@@ -50,3 +50,28 @@ async def test_a_cancel_prevents_a_call_but_does_not_abandon_one_that_has_begun(
         results.append(await in_thread(work))
         await in_thread(results.append, "never")
     assert (results, scope.cancelled_caught) == ([True], True)
+
+
+async def fail_during_cancel(cancel, error):
+    async with open_calls() as nursery:
+        nursery.start_soon(trio.sleep_forever)
+        cancel()
+        raise error
+
+
+async def test_calls_that_fail_at_once_on_two_levels_raise_one_error():
+    async def fail():
+        async with open_calls() as nursery:
+            nursery.start_soon(fail_during_cancel, lambda: None, Refused("DisksChanged", "inner"))
+            raise Refused("DisksChanged", "outer")
+
+    with pytest.raises(Refused, match="outer"):
+        await fail()
+
+
+async def test_a_cancel_hides_the_refusal_of_a_call_but_not_a_defect():
+    with trio.CancelScope() as scope:
+        await fail_during_cancel(scope.cancel, Refused("DisksChanged", "too late"))
+    assert scope.cancelled_caught
+    with pytest.RaisesGroup(KeyError), trio.CancelScope() as scope:
+        await fail_during_cancel(scope.cancel, KeyError())
