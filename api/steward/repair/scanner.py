@@ -5,7 +5,7 @@ Rules:
   progress grows with the disks.
 * A cursor passes a page only when the work on that page and on all earlier pages is committed.
 * After a second failure, a further search runs ahead for the chunks that lack two files or more. It may have twice as
-  many chunks in progress, so the other chunks wait while it finds enough. It stores no cursor.
+  many chunks in progress, and no other batch begins while it has any. It stores no cursor.
 * Unless the scan asks for all placements, they are computed only for the first chunks, which are a random sample, and
   for the chunks whose rows or disks show a fault.
 """
