@@ -68,7 +68,7 @@ class CountTriggers:
         self._at_begin = self._daemons
 
     def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
-        """The count has stopped after so many chunks, at their end or by an error."""
+        """The count has finished or failed, after it read `chunks` chunk rows in `took_s` seconds."""
         self._not_before = now + SLEEP_PER_STEP * min(took_s, chunks * CHUNK_S_MAX)
 
     def note_finished(self) -> None:
