@@ -6,6 +6,7 @@
   is written once per transaction, so a member that catches up writes one row for many entries.
 * Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds. From level 3 on an expired result
   does not count, even if its row is still there.
+* The minutes are those of `State.results_ms`, so a wall clock that is ahead does not shorten the time for a retry.
 * An index in memory maps idempotency keys to the rows. It is rebuilt at start, so it is not part of the replicated
   state.
 """
@@ -57,13 +58,13 @@ class KeptResults:
     def recall(self, key: bytes, state: State) -> bytes | None:
         """The encoded result that an earlier entry has kept under an idempotency key."""
         row_key = self._row_keys.get(key)
-        if row_key is None or (state.level >= SHARING_LEVEL and _expiry_ms(row_key) <= state.state_time_ms):
+        if row_key is None or (state.level >= SHARING_LEVEL and _expiry_ms(row_key) <= state.results_ms):
             return None
         return self._newest[key] if row_key == self._newest_key else dict(self._stored(row_key))[key]
 
     def keep(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
         """Keep the encoded results of one entry until this state time at least."""
-        minute = -(-expiry_ms // _MINUTE_MS)
+        minute = -(-(expiry_ms - state.gained_ms) // _MINUTE_MS)
         if minute != self._newest_minute or self._newest_bytes >= SHARED_BYTES_MAX or state.level < SHARING_LEVEL:
             self.flush()
             state.turn += 1
@@ -72,10 +73,10 @@ class KeptResults:
         self._add(results)
         self._is_written = False
 
-    def sweep(self, state_time_ms: int) -> None:
+    def sweep(self, state: State) -> None:
         """Delete rows whose minute has passed, at most `SWEEP_ROWS`."""
         swept = 0
-        while self._first_expiry_ms <= state_time_ms and swept < SWEEP_ROWS:
+        while self._first_expiry_ms <= state.results_ms and swept < SWEEP_ROWS:
             self.flush()
             oldest = self._rows.first(_START, _STOP)
             assert oldest is not None, "a row expires"

@@ -191,7 +191,8 @@ class Kind(enum.IntEnum):
 class State(msgspec.Struct, array_like=True):
     """Cluster-wide state. `turn` counts the rows of results that were begun. `access_revision` rises with each
     change of access rules. At level 1 the access revision is 0, which means unknown. From level 3 on there is a
-    `clock`, and `host_changes` counts the changes of DISK and TRUST rows."""
+    `clock`, and `host_changes` counts the changes of DISK and TRUST rows. From level 5 on, `gained_ms` is the sum of
+    all that state time has advanced beyond the time that the leaders have measured."""
 
     state_time_ms: int = 0
     turn: int = 0
@@ -202,8 +203,14 @@ class State(msgspec.Struct, array_like=True):
     access_revision: int = 0
     clock: Clock | None = None
     host_changes: int = 0
+    gained_ms: int = 0
 
-    added: ClassVar = {"access_revision": 2, "clock": 3, "host_changes": 3}
+    added: ClassVar = {"access_revision": 2, "clock": 3, "host_changes": 3, "gained_ms": 5}
+
+    @property
+    def results_ms(self) -> int:
+        """The time by which the results of commands expire. It runs no faster than state time or real time."""
+        return self.state_time_ms - self.gained_ms
 
     @property
     def date_ms(self) -> int:

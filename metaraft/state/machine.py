@@ -375,13 +375,15 @@ class Machine:
         batch = entry if isinstance(entry, DecodedBatch) else decode_batch(entry)
         self._has_checked_versions = batch.has_checked_versions
         state = self._counters.state
+        if batch.reading is not None and state.clock is not None and state.level >= 5:
+            state.gained_ms += max(0, batch.state_time_ms - state.state_time_ms - batch.reading.elapsed_ms)
         state.state_time_ms = max(state.state_time_ms, batch.state_time_ms)
         if batch.reading is not None and state.level >= 3:
             began_ms = min(state.state_time_ms, batch.reading.wall_ms)
             state.clock = state.clock.after(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
             if batch.reading.ends_pause and state.level >= 4:
                 state.clock = state.clock.after_pause()
-        self.results.sweep(state.state_time_ms)
+        self.results.sweep(state)
         kept: dict[bytes, bytes] = {}  # new results by idempotency key
         expiry_ms = 0
         results = []

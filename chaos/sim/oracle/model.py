@@ -110,6 +110,7 @@ class Model:
         self._entries = 0
         self._new: list[bytes] = []
         self._until_ms = 0
+        self._results_ms = 0  # results expire by the slower of state time and measured time
 
     def copy(self) -> Self:
         """An independent copy. Only the copy may go on: the results of commands are shared."""
@@ -127,12 +128,14 @@ class Model:
 
     def begin(self, state_time_ms: int, reading: Reading | None = None) -> None:
         """Begin an entry: advance the clocks, and expire old results."""
-        self.time_ms = max(self.time_ms, state_time_ms)
+        step_ms = max(0, state_time_ms - self.time_ms)
+        self.time_ms += step_ms
+        self._results_ms += min(step_ms, reading.elapsed_ms) if reading and self.clock else step_ms
         if reading is not None:
             first = Clock(reading.wall_ms, min(self.time_ms, reading.wall_ms))
             self.clock = first if self.clock is None else self.clock.after(reading)
         self.date_ms = self.time_ms if self.clock is None else self.clock.date_ms(self.time_ms)
-        while self._kept and self._kept[0][0] <= self.time_ms // MINUTE_MS:
+        while self._kept and self._kept[0][0] <= self._results_ms // MINUTE_MS:
             for key in self._kept.pop(0)[2]:
                 del self.known[key]
         self._new, self._until_ms = [], 0
@@ -141,7 +144,8 @@ class Model:
         """End an entry."""
         if self._new:
             self._entries += 1
-            insort(self._kept, (-(-(self._until_ms + RESULT_KEPT_MS) // MINUTE_MS), self._entries, self._new))
+            expiry_ms = self._results_ms + self._until_ms - self.time_ms + RESULT_KEPT_MS
+            insort(self._kept, (-(-expiry_ms // MINUTE_MS), self._entries, self._new))
 
     def execute(self, envelope: Envelope) -> Result:
         """The result of a command. A repeated command gets the same result while that is kept."""

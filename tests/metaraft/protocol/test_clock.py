@@ -40,10 +40,10 @@ class Leader:
         self.real_ms += duration_ms
         self.do(Touch())
 
-    def do(self, command):
+    def do(self, command, key=None):
         now, wall_ms, machine = self.real_ms / 1000, self.real_ms + self.wrong_ms, self.metadata.machine
         stamp = self.timer.stamp(now, wall_ms)
-        sent = envelope(command, self.metadata.next_key(), stamp + 1000, version=machine.level)
+        sent = envelope(command, key or self.metadata.next_key(), stamp + 1000, version=machine.level)
         applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.read(now, wall_ms))))
         machine.flush()
         return results(applied)[0]
@@ -155,3 +155,26 @@ def test_a_query_sees_the_time_since_the_last_entry():
     leader = Leader()
     state = state_of(RowsAtPresent(leader.metadata.rows, HOUR_MS))
     assert state.state_time_ms == state.date_ms == state.expiry_ms == leader.real_ms + HOUR_MS
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("wrong_ms", [600_000, TEN_YEARS_MS, -HOUR_MS])
+def test_a_retry_finds_its_result_for_a_real_minute_under_a_wrong_clock(wrong_ms, restarts):
+    leader = Leader(level=5)
+    key = leader.metadata.next_key()
+    first = leader.do(put("k"), key)
+    leader.wrong_ms = wrong_ms
+    if restarts:
+        leader.restart(0)
+    leader.run(60_000)
+    assert leader.do(put("k"), key) == first
+    leader.run(240_000)
+    assert leader.do(put("k"), key) != first
+
+
+def test_results_expire_by_state_time_while_older_members_may_run():
+    leader = Leader(level=4)
+    leader.wrong_ms = HOUR_MS
+    leader.restart(0)
+    state = state_of(leader.metadata.rows)
+    assert state.results_ms == state.state_time_ms
