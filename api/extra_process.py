@@ -131,6 +131,7 @@ class _Extra:
             release_memory()
             port = apps.object, [self._channel], apps.connections, apps.ids
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
+            await apps.writer.finish()
             with trio.move_on_after(1), suppress(TrilithError):
                 await self._read_metrics()  # hands over the last counts
                 await apps.key_uses.report()

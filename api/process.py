@@ -154,8 +154,7 @@ async def run_api(
     object_url, operator_url = (f"{scheme}://{address_of(port)}" for port in (ports.object, ports.operator))
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
-        await services.start(apps.key_updates.run, apps.nodes.workers)
-        _start_periodic_work(services, apps, config)
+        await _start_periodic_work(services, apps, config)
         services.start_soon(apps.operations.feeds.end_waits, stopping)
         async with trio.open_nursery() as serving:
             start = partial(
@@ -179,6 +178,7 @@ async def run_api(
                 serving.start_soon(extras.aclose)
             if code == RoleExit.DONE and os.getppid() == parent:  # otherwise the supervisor has crashed
                 await publish_workers(apps.nodes, is_last=True)
+        await apps.writer.finish()
         services.cancel_scope.cancel()
     return code
 
@@ -192,7 +192,8 @@ async def _prepare_restart(config: Config, apps: Apps) -> None:
         keep_ports()
 
 
-def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:
+async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:
+    await services.start(apps.key_updates.run, apps.nodes.workers)
     log = partial(_log.warning, "certificate_not_renewed")
     renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
     services.start_soon(run_workers, [apps.key_uses.worker(), renewal], config.timings, apps.nodes.workers)

@@ -17,6 +17,7 @@ from chunkd.protocol.messages import Method
 from chunkd.protocol.patience import WAIT_SHARE, part_of
 from chunkd.relay import Relay
 from chunkd.requests import check_disk, chunk_name, chunk_names, decode, space_of
+from chunkd.short_flag import ShortFlag
 from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
 from chunkd.threads import Threads
@@ -67,6 +68,7 @@ class ChunkServer:
         self._upkeep = Upkeep(store, self._threads, self._background.close)
         store.packs.note_level(config.founding_level)
         self._short = ShortChunks()
+        self._short_flag = ShortFlag(self._short, config.path(node.directory), store.health, self._threads)
         self._pollers = Pollers(config, node)
         self._relay = Relay(self._store.seen.boot)
         self._space: tuple[float, _Space] | None = None  # and when `_watch_disk` began to read it
@@ -123,6 +125,7 @@ class ChunkServer:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._upkeep.run)
                 nursery.start_soon(self._verifier.run)
+                nursery.start_soon(self._short_flag.run)
                 nursery.start_soon(self._watch_disk)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
@@ -144,6 +147,7 @@ class ChunkServer:
     async def drain(self) -> None:
         """Refuse new transfers and wait a limited time for running ones."""
         await self._transfers.drain()
+        await self._short_flag.save()
 
     # ---- calls
 
@@ -224,11 +228,14 @@ class ChunkServer:
     async def _note_short(self, request: Request) -> bytes:
         body = decode(request, messages.NoteShortRequest)
         self._short.add(body.ids, dropped=body.dropped)
+        self._short_flag.note_change()
         return b""
 
     async def _next_short(self, request: Request) -> bytes:
         body = decode(request, messages.NextShortRequest)
-        return _encode(messages.ChunkPage(*self._short.next_page(body.done, body.counted)))
+        page = self._short.next_page(body.done, body.counted)
+        self._short_flag.note_change()
+        return _encode(messages.ChunkPage(*page))
 
     async def _present(self, request: Request) -> bytes:
         body = decode(request, messages.PresentRequest)
@@ -292,7 +299,7 @@ class ChunkServer:
                 errors=self._store.health.errors,
                 short=len(self._short),
                 short_dropped=self._short.dropped,
-                awaits_count=self._short.counted < self._short.dropped,
+                awaits_count=self._short.awaits_count,
                 volume=capacity.volume,
                 volume_total=capacity.volume_space[0],
                 volume_free=capacity.volume_space[1],

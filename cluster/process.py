@@ -151,7 +151,7 @@ def _stat_fields(pid: int) -> list[bytes]:
 
 
 def write_pid(file: Path, pid: int) -> None:
-    """Write the pid file of a running process, atomically. It needs no sync: no process survives a power loss."""
+    """Write the pid file of a running process, atomically and without a sync."""
     for noted, text in ((_since(file), f"{pid} {start_time(pid) or 0} {identity_of(file.parent)}"), (file, f"{pid}")):
         temporary = noted.with_name(f"{noted.name}.tmp")
         temporary.write_text(f"{text}\n")

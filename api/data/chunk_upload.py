@@ -230,8 +230,13 @@ class ChunkUpload(abc.ABC):
         self._shared.late_acks.add(self._scheme, late)
 
     def _maybe_report_short(self) -> None:
-        if self._committed and not self._running and not self._is_whole(self.acks):
-            self._shared.short.add(self.files[0][0])
+        short = self._shared.short
+        if self._committed and self._running:
+            short.note_sending(self, self.files[0][0])
+        elif self._committed:
+            short.note_sent(self)
+            if not self._is_whole(self.acks):
+                short.add(self.files[0][0])
 
     def _proceed(self) -> None:
         """Start missing files, decide the outcome if possible, and release the buffer when no transfer runs."""

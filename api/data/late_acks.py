@@ -12,6 +12,7 @@ from itertools import islice
 import trio
 
 from api.data.nodes import Nodes
+from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
@@ -25,6 +26,7 @@ _BATCH_MAX = 1000
 _QUEUE_MAX = 10_000
 _TRIES = 3
 _ZONES = 2
+_FINISH_SHARE = 0.08  # of `timings.shutdown_s`, for the last transfers and again for their report
 
 
 class ShortReports:
@@ -38,6 +40,8 @@ class ShortReports:
     def __init__(self, nodes: Nodes, config: Config) -> None:
         self._nodes = nodes
         self._timings = config.timings
+        self._in_flight: dict[object, bytes] = {}
+        self._all_sent = trio.lowlevel.ParkingLot()
         self._queue: dict[bytes, None] = {}
         self._queued = trio.Event()
 
@@ -48,6 +52,15 @@ class ShortReports:
             self._queued.set()
         else:
             self.note_dropped()
+
+    def note_sending(self, upload: object, chunk_id: bytes) -> None:
+        """A committed upload still has files in flight."""
+        self._in_flight[upload] = chunk_id
+
+    def note_sent(self, upload: object) -> None:
+        """The last transfer of a committed upload has ended."""
+        if self._in_flight.pop(upload, None) and not self._in_flight:
+            self._all_sent.unpark_all()
 
     def note_dropped(self) -> None:
         """Queue the flag that reports were lost."""
@@ -68,6 +81,27 @@ class ShortReports:
             if not self._queue and not self._nodes.dropped_reports:
                 self._queued = trio.Event()
             await trio.sleep(self._timings.late_acks_s)
+
+    async def finish(self) -> None:
+        """Wait briefly for the files in flight, then report all that is left.
+
+        The report goes to all daemons at once, because there is no time to wait for one that hangs.
+        """
+        wait_s = _FINISH_SHARE * self._timings.shutdown_s
+        if self._in_flight:
+            with trio.move_on_after(wait_s):
+                await self._all_sent.park()
+        ids = (*self._queue, *self._in_flight.values())
+        dropped = self._nodes.dropped_reports > 0 or len(ids) > _BATCH_MAX
+
+        async def report(node: ChunkClient) -> None:
+            with suppress(TrilithError):
+                await node.note_short(ids[:_BATCH_MAX], dropped=dropped, deadline=trio.current_time() + wait_s)
+
+        if ids or dropped:
+            async with trio.open_nursery() as nursery:
+                for node in self._nodes.responding():
+                    nursery.start_soon(report, node)
 
     async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
         """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""

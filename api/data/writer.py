@@ -154,6 +154,10 @@ class Writer:
             finally:
                 self._shared = None
 
+    async def finish(self) -> None:
+        """Report the chunks that still lack replicas. Call it after the last upload, while the nodes are connected."""
+        await self._short.finish()
+
     def note_crash(self) -> None:
         """Have the steward count all chunks, because a process has died with its last transfers and their reports."""
         self._short.note_dropped()

@@ -66,19 +66,23 @@ _log = get_logger("steward")
 async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> RoleExit:
     """Work until SIGTERM or SIGINT, or until the settings have changed. A step in progress is interrupted, which is
     harmless."""
-    code = RoleExit.DONE
+    code, working = RoleExit.DONE, trio.CancelScope()
+
+    async def work(task_status: trio.TaskStatus[MetaClient]) -> None:
+        await run_steward(config, node, me, restart, working, task_status=task_status)
+        nursery.cancel_scope.cancel()
 
     async def restart(report: WorkerStates) -> None:
         nonlocal code
         await wait_until_outdated(config, report)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN
-        nursery.cancel_scope.cancel()
+        working.cancel()
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             await catch_up(config, me)
-            meta: MetaClient = await nursery.start(run_steward, config, node, me, restart)
+            meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
             notify_ready()
             timings = config.timings  # short periods are for trying things out, and need a steward that is prompt
@@ -91,7 +95,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             if is_idle():  # stores the time that was counted since the last renewal
                 with suppress(TrilithError):
                     await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
-            nursery.cancel_scope.cancel()
+            working.cancel()
     return code
 
 
@@ -100,10 +104,14 @@ async def run_steward(
     node: StewardConfig,
     me: NodeIdentity,
     watch_settings: Callable[[WorkerStates], Awaitable[None]] | None = None,
+    working: trio.CancelScope | None = None,
     *,
     task_status: trio.TaskStatus[MetaClient] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Work, or wait for the lease, until cancelled. Started when the first connections are attempted."""
+    """Work, or wait for the lease, until cancelled. Started when the first connections are attempted.
+
+    If only `working` is cancelled, the steward finishes its last writes and returns.
+    """
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
     nodes.freeing.members = meta.status
@@ -139,7 +147,10 @@ async def run_steward(
         task_status.started(meta)
         if watch_settings is not None:
             nursery.start_soon(watch_settings, nodes.workers)
-        await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
+        with working or trio.CancelScope():
+            await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
+        await writer.finish()
+        nursery.cancel_scope.cancel()
 
 
 async def maintain(

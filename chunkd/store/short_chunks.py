@@ -22,6 +22,10 @@ class ShortChunks:
     def __len__(self) -> int:
         return len(self._ids)
 
+    @property
+    def awaits_count(self) -> bool:
+        return self.counted < self.dropped
+
     def add(self, ids: Iterable[bytes], *, dropped: bool) -> None:
         """Keep what there is room for. `dropped`: the writer has lost some."""
         self.dropped += dropped

@@ -42,6 +42,7 @@ from pathlib import Path
 import trio
 
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, NodeConfig, load, role_of
+from cluster.disk import sync_directory
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
 from cluster.linux import fcntl
@@ -488,6 +489,8 @@ class Supervisor:
         self._log_event("started", node=child.name, pid=child.process.pid)
         with self._errors_reported(f"the pid file of {child.name}"):
             write_pid(pid_file, child.process.pid)
+            if not isinstance(child.node, MemberConfig | ChunkdConfig):  # a writer must learn of a power cut
+                sync_directory(self._run)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wait_until_ready, child, ready)

@@ -20,7 +20,7 @@ from api.cli.local.folders.own_files import Copy, Files, config_in, put_file, re
 from api.cli.local.folders.places import Contents, Mount
 from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
-from cluster.disk import is_named
+from cluster.disk import is_named, sync_directory
 from cluster.errors import Refused
 from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
@@ -202,6 +202,7 @@ class Folder:
                 if endpoints is not None:
                     write_endpoints(self.path, endpoints)
                 self._published = (endpoints,)
+                sync_directory(self.path / RUN_NAME)  # the pid file shows a power cut to the next start
 
     def withdraw(self) -> None:
         """Undo `publish`."""
