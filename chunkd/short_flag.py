@@ -15,6 +15,7 @@ from chunkd.store.layout import Layout, replace_file
 from chunkd.store.short_chunks import ShortChunks
 from chunkd.threads import Threads
 from cluster.disk import Disk
+from cluster.lost_reports import SHORT_NAME
 
 
 class ShortFlag:
@@ -23,11 +24,12 @@ class ShortFlag:
     def __init__(self, short: ShortChunks, directory: Path, health: Health, threads: Threads) -> None:
         self._short = short
         self._layout = Layout(directory)
+        self._file = directory / SHORT_NAME
         self._health = health
         self._threads = threads
         self._changed = trio.Event()
         self._saving = trio.Lock()
-        self._is_set = os.path.lexists(self._layout.short)
+        self._is_set = os.path.lexists(self._file)
         short.add((), dropped=self._is_set)
 
     def note_change(self) -> None:
@@ -51,11 +53,11 @@ class ShortFlag:
         disk = Disk()
         try:
             if is_wanted:
-                replace_file(disk, self._layout, self._layout.short, ())
+                replace_file(disk, self._layout, self._file, ())
                 disk.sync_directory(self._layout.root)
             else:
                 with suppress(FileNotFoundError):
-                    disk.unlink(self._layout.short)  # no sync: if the file returns, it only costs a count
+                    disk.unlink(self._file)  # no sync: if the file returns, it only costs a count
             self._is_set = is_wanted
         except OSError as error:
-            self._health.classify_error(error, f"writing {self._layout.short}")
+            self._health.classify_error(error, f"writing {self._file}")

@@ -16,6 +16,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
+from cluster.lost_reports import flag_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import AddHolders, StoredChunk
 from metaraft.protocol.model import Scheme
@@ -26,7 +27,6 @@ _BATCH_MAX = 1000
 _QUEUE_MAX = 10_000
 _TRIES = 3
 _ZONES = 2
-_FINISH_SHARE = 0.08  # of `timings.shutdown_s`, for the last transfers and again for their report
 
 
 class ShortReports:
@@ -39,10 +39,11 @@ class ShortReports:
 
     def __init__(self, nodes: Nodes, config: Config) -> None:
         self._nodes = nodes
+        self._config = config
         self._timings = config.timings
         self._in_flight: dict[object, bytes] = {}
         self._all_sent = trio.lowlevel.ParkingLot()
-        self._queue: dict[bytes, None] = {}
+        self._queue = nodes.queued_reports
         self._queued = trio.Event()
 
     def add(self, chunk_id: bytes) -> None:
@@ -82,26 +83,31 @@ class ShortReports:
                 self._queued = trio.Event()
             await trio.sleep(self._timings.late_acks_s)
 
-    async def finish(self) -> None:
-        """Wait briefly for the files in flight, then report all that is left.
+    async def wait_sent(self) -> None:
+        """Wait until no committed upload has files in flight."""
+        if self._in_flight:
+            await self._all_sent.park()
+
+    async def finish(self, wait_s: float) -> None:
+        """Report all that is queued or in flight. If no daemon takes it, leave a flag on the disks of this host.
 
         The report goes to all daemons at once, because there is no time to wait for one that hangs.
         """
-        wait_s = _FINISH_SHARE * self._timings.shutdown_s
-        if self._in_flight:
-            with trio.move_on_after(wait_s):
-                await self._all_sent.park()
         ids = (*self._queue, *self._in_flight.values())
         dropped = self._nodes.dropped_reports > 0 or len(ids) > _BATCH_MAX
+        is_known = not (ids or dropped)
 
         async def report(node: ChunkClient) -> None:
+            nonlocal is_known
             with suppress(TrilithError):
                 await node.note_short(ids[:_BATCH_MAX], dropped=dropped, deadline=trio.current_time() + wait_s)
+                is_known = True
 
-        if ids or dropped:
-            async with trio.open_nursery() as nursery:
-                for node in self._nodes.responding():
-                    nursery.start_soon(report, node)
+        async with trio.open_nursery() as nursery:
+            for node in () if is_known else self._nodes.responding():
+                nursery.start_soon(report, node)
+        if not is_known:
+            await flag_disks(self._config, wait_s)
 
     async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
         """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""
@@ -129,11 +135,13 @@ class LateAcks:
         self._on_dropped = on_dropped
         self._timings = config.timings
         self._queue: deque[tuple[Scheme, StoredChunk]] = deque()
+        self._is_finished = False
+        self._sending: AddHolders | None = None
         self._queued = trio.Event()
 
     def add(self, scheme: Scheme, chunk: StoredChunk) -> None:
-        """Queue further acknowledgements of a chunk; drop them if the queue is full."""
-        if len(self._queue) >= _QUEUE_MAX:
+        """Queue further acknowledgements of a chunk; drop them if the queue is full or finished."""
+        if len(self._queue) >= _QUEUE_MAX or self._is_finished:
             _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
             self._on_dropped(chunk.chunk_id)
             return
@@ -146,9 +154,26 @@ class LateAcks:
             await self._queued.wait()
             await trio.sleep(self._timings.late_acks_s)
             if self._queue:
-                await self._report(self._take())
+                self._sending = self._take()
+                await self._report(self._sending)
+                self._sending = None
             else:
                 self._queued = trio.Event()
+
+    async def finish(self, wait_s: float) -> None:
+        """Report all that is left at once, and drop what is not committed in time."""
+        deadline = trio.current_time() + wait_s
+        self._is_finished = True
+        batches = [self._sending] if self._sending else []
+        while self._queue:
+            batches.append(self._take())
+        with trio.move_on_at(deadline), suppress(TrilithError):
+            while batches:
+                await self._meta.commit(batches[-1], deadline=deadline)
+                batches.pop()
+        for batch in batches:
+            for chunk in batch.chunks:
+                self._on_dropped(chunk.chunk_id)
 
     def _take(self) -> AddHolders:
         """The next command: chunks of one scheme."""

@@ -134,6 +134,7 @@ class Nodes:
         self.space = SpaceView(meta, config)
         self.freeing = Freeing()
         self.workers = WorkerStates(settings_checked_at=-math.inf)  # of this process; each poll carries them
+        self.queued_reports: dict[bytes, None] = {}  # ids of short chunks, until a daemon has them
         self.dropped_reports = 0  # of short chunks, until a daemon knows of their loss
         self.is_extra = False  # an extra process reports its workers to its first process instead (`api.extras`)
         self.traced = trio.lowlevel.ParkingLot()  # woken by each status that shows a reader of a trace

@@ -38,6 +38,9 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
 
+_FINISH_SHARE = 0.05
+"""The share of `timings.shutdown_s` for each of the four waits in `Writer.finish` (chosen)."""
+
 _CHECK_S = 0.5
 """How often running uploads are checked (chosen)."""
 
@@ -155,8 +158,12 @@ class Writer:
                 self._shared = None
 
     async def finish(self) -> None:
-        """Report the chunks that still lack replicas. Call it after the last upload, while the nodes are connected."""
-        await self._short.finish()
+        """Report late and missing replicas. Call it after the last upload, while the nodes are connected."""
+        wait_s = _FINISH_SHARE * self._config.timings.shutdown_s
+        with trio.move_on_after(wait_s):
+            await self._short.wait_sent()
+        await self._late_acks.finish(wait_s)
+        await self._short.finish(wait_s)
 
     def note_crash(self) -> None:
         """Have the steward count all chunks, because a process has died with its last transfers and their reports."""

@@ -80,7 +80,6 @@ class Layout:
         self.quarantine = root / "quarantine"
         self.capacity = root / "capacity"
         self.used = root / "used"
-        self.short = root / "short"
         self.trash = root / "trash"
         self.packs = root / "packs"
         self.table = self.packs / "table"

@@ -53,6 +53,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
 from cluster.local.shown_log import Warnings
 from cluster.log import get_logger
+from cluster.lost_reports import flag_disks
 from cluster.memory import announce_roles
 from cluster.ports import reachable
 from cluster.process import (
@@ -109,6 +110,7 @@ class Child:
     process: subprocess.Popen[bytes] | None = None
     forked: tuple[subprocess.Popen[bytes], int] | None = None  # a result of `_start` that is not supervised yet
     was_ready: bool = False  # since its last start
+    follows_crash: bool = False
     stopping: trio.Event = field(default_factory=trio.Event)
     wanted: trio.Event = field(default_factory=trio.Event)  # an operator requests a start
     ended: trio.Event = field(default_factory=trio.Event)  # it is no longer supervised
@@ -220,6 +222,10 @@ def _ask(run: Path, request: str) -> bool:
     return supervisor.send_signal(signal.SIGUSR1)
 
 
+def _is_writer(child: Child) -> bool:
+    return not isinstance(child.node, MemberConfig | ChunkdConfig)
+
+
 class Supervisor:
     """Runs all processes of `config`. `say` shows a message to the operator; `ports` has the listeners of each API."""
 
@@ -307,6 +313,9 @@ class Supervisor:
                 for child in self.children:
                     if role_of(child.node) in roles:
                         nursery.start_soon(self._end, child)
+        writers = filter(_is_writer, self.children)
+        if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
+            await flag_disks(self._config, self._config.timings.reconnect_s)  # no pid file is left to show the crash
 
     async def _supervise(self, child: Child) -> None:
         try:
@@ -489,7 +498,7 @@ class Supervisor:
         self._log_event("started", node=child.name, pid=child.process.pid)
         with self._errors_reported(f"the pid file of {child.name}"):
             write_pid(pid_file, child.process.pid)
-            if not isinstance(child.node, MemberConfig | ChunkdConfig):  # a writer must learn of a power cut
+            if _is_writer(child):  # it must learn of a power cut
                 sync_directory(self._run)
         try:
             async with trio.open_nursery() as nursery:
@@ -525,7 +534,8 @@ class Supervisor:
     def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         command = child.command
-        variables = {CRASHED_VARIABLE: "1" if self._has_crashed(child) else ""}
+        child.follows_crash = self._has_crashed(child)
+        variables = {CRASHED_VARIABLE: "1" if child.follows_crash else ""}
         announce_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         first_step = as_fork(command, ready_writer, **variables) if forks else self._end_with_parent

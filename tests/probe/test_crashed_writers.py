@@ -1,21 +1,41 @@
 """A chunk that lacks its last replica stays known, however its writer and the daemons end."""
 
+import os
 import signal
 import threading
 from contextlib import ExitStack
 
 import pytest
+import trio
 
 from api.data.chunk_upload import ChunkUpload
+from api.data.late_acks import LateAcks
+from api.data.writer import Writer
 from api.steward.repair.reconciler import Reconciler
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Unavailable
 from tests.polling import block_until, until
 from tests.remedies.site import Site, hang, wait
 from tests.replicas import replicas_below
 
 pytestmark = pytest.mark.simulated
+
+WHOLE_STOPS = "stop of all", "stop without daemons", "crash in the stop"
+
+
+class SiteWithSystemDrive(Site):
+    """No disk is on the drive of the pid files, so no daemon syncs them at its start."""
+
+    def launch(self, server):
+        server.command = [word for word in server.command if word != f"--disk={server.folder}/disk"]
+        super().launch(server)
+
+
+async def refuse(*_given, **_named):
+    raise Unavailable("NoConnection", "the daemon has ended")
 
 
 def held(method, released):
@@ -36,9 +56,9 @@ def end(servers, prefix, number):
     wait(lambda: not any(one in ended for one in running()))
 
 
-@pytest.mark.parametrize("fault", ["kill", "power cut", "stop", "stop of all", "stop, then kill of all daemons"])
+@pytest.mark.parametrize("fault", ["kill", "power cut", "stop", "stop, then kill of all daemons", *WHOLE_STOPS])
 @pytest.mark.parametrize(
-    "layout", [{"drives": 4}, {"hosts": 3}, {"command": "up", "drives": 3}], ids=["drives", "hosts", "up"]
+    "layout", [{"drives": 4}, {"hosts": 3}, {"command": "up", "drives": 4}], ids=["drives", "hosts", "up"]
 )
 def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
     start_put = ChunkUpload._start_put
@@ -53,7 +73,7 @@ def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
         return sum(len(replicas_below(drive.folder)) for server in site.servers for drive in server.drives)
 
     ChunkUpload._start_put = hold_third
-    site = Site()
+    site = SiteWithSystemDrive() if "command" in layout else Site()
     site.start(**layout)
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
     server = site.servers[0]
@@ -66,7 +86,11 @@ def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
         server.cut_power()
         boot(server.host)
         site.launch(server)
-    elif fault == "stop of all":
+    elif fault in WHOLE_STOPS:
+        if "crash" in fault:
+            Writer.finish = lambda _self: os._exit(1)
+        if "daemons" in fault:
+            ChunkClient.note_short = refuse
         with ExitStack() as stack:
             for one in site.servers:
                 stack.enter_context(site.stopped(one))
@@ -90,3 +114,33 @@ def test_an_orderly_restart_leaves_no_doubt():
     with site.stopped():
         Reconciler._count = hang
     site.wait_ok()
+
+
+def test_a_writer_records_its_late_replicas_before_it_stops():
+    send = ChunkClient.put
+
+    async def slow_third(self, *given, **named):
+        await trio.sleep(0.3 * (self.name == "chunk-3"))
+        return await send(self, *given, **named)
+
+    ChunkClient.put, LateAcks._report = slow_third, hang
+    site = Site()
+    site.start(drives=3)
+    wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
+    Reconciler.repair_all = Reconciler._restore_named = hang
+    site.put("k", 2_000_000)
+    end(site.servers, "api-", signal.SIGTERM)
+    site.wait_ok()
+    site.run("check")
+
+
+def test_the_status_knows_a_report_that_no_daemon_has_taken():
+    send = ChunkClient.put
+    ChunkClient.put = lambda self, *given, **named: (refuse if self.name == "chunk-3" else send)(self, *given, **named)
+    ChunkClient.note_short = refuse
+    site = Site()
+    site.start(drives=3)
+    wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
+    Reconciler.repair_all = hang
+    site.put("k", 2_000_000)
+    assert any("too few replicas" in one for one in site.status()["reasons"])

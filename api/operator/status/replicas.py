@@ -114,7 +114,7 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
     for status in survey.statuses:
         for replica in (*status.bad, *status.missing):
             damaged[replica.chunk_id].add(status.disk_id)
-    has_reports = any(status.short for status in survey.statuses)
+    has_reports = bool(survey.nodes.queued_reports) or any(status.short for status in survey.statuses)
     reported = await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False

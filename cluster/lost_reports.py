@@ -1,0 +1,27 @@
+"""Tells the next chunk daemons of this host that reports of missing replicas are lost (`chunkd.short_flag`)."""
+
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.twin_files import has_format
+
+SHORT_NAME = "short"
+
+
+async def flag_disks(config: Config, wait_s: float) -> None:
+    """Create the flag on each disk of this host that takes it in time."""
+    with trio.move_on_after(wait_s):
+        async with trio.open_nursery() as nursery:
+            for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):
+                nursery.start_soon(partial(trio.to_thread.run_sync, _flag, folder, abandon_on_cancel=True))
+
+
+def _flag(folder: Path) -> None:
+    with suppress(OSError):
+        if has_format(folder):
+            write_file(folder / SHORT_NAME, b"")
