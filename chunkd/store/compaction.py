@@ -7,6 +7,7 @@ Rules:
 * A pack stays unchanged for `kept_s` after its records were copied, because a program that copies the disk may have
   read the open pack before. A second pass then copies the records that are in the trash, and removes the pack.
 * A nearly full disk keeps neither such packs nor the trash.
+* An error is shown until the pack's next attempt, or until the disk has room if it was nearly full then.
 """
 
 import time
@@ -68,6 +69,7 @@ class Compaction:
         self._table = packs.table
         self._job: _Job | None = None
         self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when, the last wait, and the error
+        self._failed_when_low: set[int] = set()
         self._emptied: set[int] = set()  # the packs after their first pass
         self._done = 0
         self._usage = PackUsage()
@@ -109,6 +111,8 @@ class Compaction:
     def step(self, *, is_low: bool) -> bool:
         """Do the next piece of work; False if there is none. Blocks. A failure is logged and shown in `usage`."""
         with self._folder.changing:
+            while self._failed_when_low and not is_low:
+                self._retries.pop(self._failed_when_low.pop(), None)
             if not self.is_due(is_low=is_low):
                 return False
             job, following = self._job, None
@@ -119,6 +123,8 @@ class Compaction:
                 except (OSError, Unavailable) as error:
                     _log.error("compaction_failed", pack=str(pack.id), reason=str(error))
                     self._postpone(pack, f"pack {pack.id}: {error}")
+                    if is_low:
+                        self._failed_when_low.add(pack.id.number)
             self._job = following
             return True
 
@@ -140,6 +146,8 @@ class Compaction:
                 return min(emptied, key=lambda pack: pack.id)
             if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
                 return max(due, key=lambda pack: (not is_low and is_overdue(pack), gain(pack)))
+            if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:
+                return failed[0]  # it may not be due any more, but only an attempt ends its error
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
             return min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_low else None
 
@@ -171,6 +179,8 @@ class Compaction:
         self._done += number not in self._emptied and not job.must_stay
         if not is_low and (job.is_first_pass or self._is_kept(job.pack)):
             self._emptied.add(number)
+            if not job.must_stay:
+                self._retries.pop(number, None)
         elif job.must_stay:
             self._punch(job)
             is_repeated = number in self._retries  # repair has had time to replace the record

@@ -386,6 +386,26 @@ def test_the_small_packs_of_many_starts_are_merged(packed):
     packed.check(packed.data)
 
 
+@pytest.mark.parametrize("is_low", [True, False])
+def test_the_error_of_a_compaction_ends_with_its_cause(packed, monkeypatch, is_low):
+    def refuse(_chunks):
+        raise Unavailable("DiskFull", "no space left")
+
+    store = packed.start(timings=NO_TRASH)
+    names = packed.fill(10)
+    store.delete(names[:3], 9)
+    with monkeypatch.context() as failing:
+        failing.setattr(store.packs.writer, "append", refuse)
+        failing.setattr(compaction, "EXPIRED_SHARE", 0.1)  # afterwards the pack is not due
+        assert store.compaction.step(is_low=is_low)
+        assert not store.compaction.step(is_low=is_low)
+    assert "no space" in store.compaction.usage().error
+    packed.now += 0 if is_low else compaction.RETRY_S
+    compact(store)
+    assert not store.compaction.usage().error
+    packed.check(names[3:])
+
+
 def test_readers_writers_and_upkeep_run_beside_compaction(packed, monkeypatch):
     monkeypatch.setattr(compaction, "STEP_BYTES", 10_000)
     store = packed.start(timings=NO_TRASH)
