@@ -39,6 +39,10 @@ _LONGEST = (
     "tests/security/test_sockets.py",
     *(f"tests/probe/test_{name}.py" for name in ("backup", "faults", "rolling_upgrade", "joining_hosts", "upgrade")),
     *(f"tests/probe/test_{name}.py" for name in ("runbook", "coded_hosts", "members", "steward", "notifications")),
+    *(f"tests/probe/test_{name}.py" for name in ("server_folders", "recovery", "encryption", "salvage")),
+    "tests/metaraft/server/test_member_processes.py",
+    "tests/metaraft/direct/test_reader.py",
+    "tests/laptop",
     "tests/probe",
     "tests/test_public_interface.py",
 )
