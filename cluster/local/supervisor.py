@@ -155,8 +155,18 @@ def take_lock(run: Path, *, creates: bool = True) -> int:
     raise already_running(run.parent)
 
 
+def supervisor_pid(folder: Path) -> int | None:
+    """The supervisor that runs on a folder. A full or read-only folder does not have its pid file."""
+    return read_pid(live_folder(folder) / RUN_NAME / PID_FILE)
+
+
+def live_config(folder: Path) -> Config:
+    """The configuration whose `base` a running supervisor watches for changes and requests. Raises as `load`."""
+    return load(live_folder(folder) / FILE_NAME)
+
+
 def already_running(folder: Path) -> Refused:
-    pid = read_pid(live_folder(folder) / RUN_NAME / PID_FILE)
+    pid = supervisor_pid(folder)
     holder = f"a supervisor (process {pid})" if pid else "another supervisor"
     return Refused("AlreadyRunning", f"{holder} already runs the cluster in {home_of(str(folder))}")
 

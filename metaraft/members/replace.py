@@ -21,7 +21,7 @@ import trio
 from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.local.supervisor import RUN_NAME, ask_to_start, wait_until_stored
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
 from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
@@ -123,6 +123,7 @@ class Replacement:
                     await trio.to_thread.run_sync(self._prepare, self._plan.address or assigned.address)
         if await self._answers():
             return
+        await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))  # or a power cut loses its section
         if ask_to_start(Path(self._config.base, RUN_NAME), self._node.name):
             self._report(f"the supervisor restarts {self._node.name}")
         else:

@@ -44,7 +44,7 @@ from cluster.local.hints import recover
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.local.role_logs import last_reason
-from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
+from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start, wait_until_stored
 from cluster.local.weights import weight_for
 from cluster.ports import is_taken
 from cluster.process import read_pid
@@ -240,6 +240,7 @@ def add_daemon(
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
             )
         return
+    wait_until_stored(Path(config.base))  # after a power cut, no registered disk may lack its section
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
         program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
         say(f"no supervisor runs here; start {program}")

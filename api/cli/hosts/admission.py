@@ -22,8 +22,9 @@ from api.cli.output import say
 from api.data.nodes import Nodes
 from api.host_sync.registration import read_registry, require_authority
 from cluster.backoff import Backoff
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.local.supervisor import live_config
 from metaraft.protocol.client import MetaClient
 
 _PAUSE_S_PER_HOST = 0.5
@@ -57,7 +58,7 @@ async def read_known_hosts(config: Config, meta: MetaClient, nodes: Nodes) -> tu
 
 async def _try_to_follow(folder: Path) -> bool:
     """Whether this host's files match the members, which may have moved away while the host was down or inviting."""
-    config = load(folder / FILE_NAME)
+    config = live_config(folder)
     async with action.connected(config) as (meta, _):
         with suppress(TrilithError), only_invitation(config):  # no quorum yet, or a command is inviting
             await follow(meta, config)
@@ -67,7 +68,7 @@ async def _try_to_follow(folder: Path) -> bool:
 
 async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
     """Keep an invitation open until no newcomer is left. Raises TrilithError and OSError, also in groups."""
-    config, names, complete = load(folder / FILE_NAME), ", ".join(sorted(newcomers)), trio.Event()
+    config, names, complete = live_config(folder), ", ".join(sorted(newcomers)), trio.Event()
     await run_step(require_authority, config)
     async with action.connected(config) as (meta, nodes):
         try:
@@ -82,7 +83,7 @@ async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> Non
         async def respond(request: Request) -> Response:
             if isinstance(request, GetNewcomer | Joined):
                 return Noted()
-            latest, lost = load(folder / FILE_NAME), None
+            latest, lost = live_config(folder), None
             if isinstance(request, Join):
                 present, locked_out = await read_known_hosts(latest, meta, nodes)
                 if request.address not in (await peers.survey()).newcomers.keys() - locked_out:

@@ -42,12 +42,12 @@ from cluster.local.create import Shape
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.restored import JOINING_FILE
-from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.supervisor import live_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.waiting import marked_as_waiting
 from cluster.ports import join_listen
-from cluster.process import read_pid
 from cluster.tasks import open_tasks
+from cluster.work_folder import live_folder
 
 _POLL_S = 0.1
 
@@ -210,19 +210,19 @@ async def _own_name(hosts: str, port: WaitingPort) -> str:
 
 
 def _has_started(folder: Path, supervisor: trio.Process) -> bool:
-    return read_pid(folder / RUN_NAME / PID_FILE) == supervisor.pid and (folder / ENDPOINTS_FILE).exists()
+    return supervisor_pid(folder) == supervisor.pid and (live_folder(folder) / ENDPOINTS_FILE).exists()
 
 
 async def _apply_when_complete(folder: Path, peers: Peers, file: str) -> None:
     """Apply the file once all hosts have joined, because a coding may need their disks."""
-    config = load(folder / FILE_NAME)
+    config = live_config(folder)
     async with action.connected(config) as (meta, nodes):
         while True:
             with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
                 present, removed = await read_known_hosts(config, meta, nodes)
                 if {*peers.names()} <= present | removed:
                     with suppress_refused("NotApplied"):
-                        await run_step(apply_at_start, file, load(folder / FILE_NAME), read_endpoints(folder))
+                        await run_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
                         return
                     say(f"{file} is not applied; trying again in {RETRY_S_MAX:.0f} s")
                     await trio.sleep(RETRY_S_MAX)

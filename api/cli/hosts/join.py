@@ -48,7 +48,7 @@ from api.cli.session import operate
 from api.client.endpoint import directory_of
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty
-from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
+from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
@@ -60,12 +60,12 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
-from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.supervisor import live_config, supervisor_pid, wait_until_stored
 from cluster.local.takeover import refuse_minio_data
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
-from cluster.process import read_pid
 from cluster.twin_files import has_format
+from cluster.work_folder import live_folder
 from metaraft.members.folders import incarnation_of
 
 RETRIED_S = 600.0
@@ -174,11 +174,11 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
         _retried(partial(_run, add_member, folder, added, str(TcpAddress(state.address, state.ports[1]))))
     for chunkd in state.grant.removed:
         _remove(folder, chunkd)
-    config = load(folder / FILE_NAME)
+    config = live_config(folder)
     members = _read_members(config)
     follow_members(config, members)
     note_automatic(config, None if apis else default_apis())
-    (folder / JOINING_FILE).unlink()
+    _retried(partial(_forget_state, folder))
     with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
         trio.run(_report, token, state.address)
     failed = _failed_services(config)
@@ -210,6 +210,13 @@ def _read_state(folder: Path) -> State | None:
         return None
     except UNDECODABLE as error:
         raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
+
+
+def _forget_state(folder: Path) -> None:
+    """Delete the state once the drive has all other changes. Raises Unavailable (NotStored)."""
+    wait_until_stored(live := live_folder(folder))
+    (live / JOINING_FILE).unlink(missing_ok=True)
+    wait_until_stored(live)
 
 
 def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
@@ -313,7 +320,7 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
 
 
 def _add_disks(folder: Path, state: State, grant: Grant) -> None:
-    cluster_id = load(folder / FILE_NAME).cluster_id
+    cluster_id = live_config(folder).cluster_id
     names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
     for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
         say(f"adding its disk, {name}")
@@ -326,7 +333,7 @@ def _add_disks(folder: Path, state: State, grant: Grant) -> None:
 def _start_supervisor(folder: Path) -> None:
     """Start the supervisor unless it is running. If the supervisor exits, raise the error that it printed."""
     try:
-        if read_pid(folder / RUN_NAME / PID_FILE) is None:
+        if supervisor_pid(folder) is None:
             start_detached(folder, {})
     except subprocess.CalledProcessError as exited:
         found = _ERROR.search(exited.output)
@@ -350,7 +357,7 @@ def _read_members(config: Config) -> list[MemberPlace]:
 
 def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
     """Move a member to this host, unless the member has moved to another host meanwhile."""
-    config = load(folder / FILE_NAME)
+    config = live_config(folder)
     node = config.role(name)
     assert isinstance(node, MemberConfig)
     if not config.path(f"{node.directory}.replacing").exists():
@@ -383,4 +390,4 @@ def _run[*Arguments](step: Callable[[Config, *Arguments], object], folder: Path,
     """Run the function of another command with the current configuration. Its output is discarded, because it is
     advice for somebody who typed that command."""
     with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-        step(load(folder / FILE_NAME), *arguments)
+        step(live_config(folder), *arguments)

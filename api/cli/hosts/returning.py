@@ -20,8 +20,7 @@ from chunkd.store.layout import require_empty
 from cluster.config import FILE_NAME
 from cluster.errors import Refused, TrilithError
 from cluster.local.hints import program, recover
-from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
-from cluster.process import read_pid
+from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 
 
 def check_returning(token: Token, folder: Path, disks: list[str], *, discard_newer: bool) -> Remains | None:
@@ -75,7 +74,7 @@ def leave_old_cluster(found: Remains) -> None:
 
 
 def _runs(folder: Path) -> bool:
-    return read_pid(folder / RUN_NAME / PID_FILE) is not None
+    return supervisor_pid(folder) is not None
 
 
 async def _ask(token: Token) -> ClusterOrigin:

@@ -6,6 +6,7 @@ returns to its defaults.
 
 from pathlib import Path
 
+from cluster.config import FILE_NAME, parse_toml
 from cluster.disk import write_file
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import read_sections
@@ -18,6 +19,9 @@ def apply_settings(folder: Path, file: Path) -> None:
     text, applied = file.read_bytes(), folder / APPLIED_FILE
     wanted = read_sections(text, file)
     former = read_sections(applied.read_bytes(), applied) if applied.exists() else {}
+    present = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
+    if wanted == former and present | wanted == present:
+        return  # without a write, so that a host starts on a full or read-only drive
 
     def change(document: Document) -> None:
         for name in former:

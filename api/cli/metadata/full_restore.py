@@ -38,7 +38,7 @@ from cluster.local.create import Origin, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.restored import Restored, Snapshot, note_restoring, restored_run, restoring_from
 from cluster.local.setup import unpack_setup
-from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.supervisor import RUN_NAME, live_config, locked
 from cluster.local.takeover import outer_folder
 from cluster.log import quiet
 from cluster.text import human_bytes, plural
@@ -90,7 +90,7 @@ class FullRestore:
             if self.hosts_first:
                 say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
                 sys.exit(CommandExit.INCOMPLETE)
-            self._fill(load(live_folder(folder) / FILE_NAME), run, as_json=as_json)
+            self._fill(live_config(folder), run, as_json=as_json)
         finally:
             if stops:
                 with redirect_stdout(sys.stderr):

@@ -52,10 +52,9 @@ from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, S
 from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import Setup
 from cluster.local.sudo import readable, require_access
-from cluster.local.supervisor import PID_FILE, RUN_NAME, locked
+from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 from cluster.local.takeover import refuse_unfinished_remains
 from cluster.ports import require_reachable_name
-from cluster.process import read_pid
 from metaraft.recovery.sources import Source, examine, verify_member
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -331,7 +330,7 @@ def _stop_old(findings: Findings) -> None:
     found, setup = findings.found, findings.setup
     if setup is not None:
         refuse_quorum(find_voters(found, setup.config), found, setup.host, force=True)
-    if read_pid(found.folder / RUN_NAME / PID_FILE) is not None:
+    if supervisor_pid(found.folder) is not None:
         with redirect_stdout(sys.stderr):
             stop_cluster(found.folder)
     for one in found.sources:
@@ -345,7 +344,7 @@ def _start(folder: Path, plan: steps.Recovery, options: _Options) -> int:
     click.echo(f"made cluster {config.cluster_id} in {folder}")
     if os.path.exists(plan.aside):
         click.echo(f"the old configuration and keys are in {plan.aside}")
-    if read_pid(folder / RUN_NAME / PID_FILE) is None:
+    if supervisor_pid(folder) is None:
         code = start_and_report(folder, {"port": options.port, "admin_port": options.admin_port})
     for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
         say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
