@@ -84,7 +84,8 @@ def open_environment(
     directory: Path, map_bytes: int, *, create: bool, readahead: bool = True, through: Path | None = None
 ) -> lmdb.Environment:
     """Open a database for writing, with as much address space as is available, up to `map_bytes`. LMDB opens the
-    files `through` another folder, if given (`metaraft.rows.lock_table`).
+    files `through` another folder, if given (`metaraft.rows.lock_table`). Otherwise the database is a private draft
+    without a lock file, whose map would raise SIGBUS on a full drive. A draft may have only one transaction at a time.
 
     On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
     (NoAddressSpace), Corrupt, OSError.
@@ -99,6 +100,7 @@ def open_environment(
                     metasync=False,
                     mode=0o600,
                     create=create,
+                    lock=through is not None,
                     readahead=readahead,
                     max_spare_txns=4,
                     max_readers=_READERS_MAX if through not in (None, directory) else _OWN_READERS_MAX,

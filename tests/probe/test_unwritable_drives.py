@@ -1,5 +1,6 @@
 """`trilith server` on real file systems that are full, read-only, aborted, frozen or hanging."""
 
+import errno
 import itertools
 import os
 import signal
@@ -355,3 +356,19 @@ def test_a_backup_begins_anew_on_another_drive_and_writes_nothing_without_one(dr
         assert server.http.s3("DELETE", "/sealed/20000").status == 204
         drives.run(*TRILITH, "backup", "get", other / "daily", "sealed", "--into", "sealed", "--dir", server.folders[0])
         server.check_reads()
+
+
+CREATE_DATABASE = """
+import pathlib, sys
+from metaraft.storage.database import Store
+try:
+    Store.create(pathlib.Path(sys.argv[1]), cluster_id="cluster")
+except OSError as error:
+    sys.exit(error.errno)
+"""
+
+
+def test_a_new_database_on_a_full_drive_fails_with_an_error_and_no_signal(drives):
+    drives.fill(drive := drives.mount("d", "tmpfs", size=MIB))
+    done = subprocess.run([*drives.enter, sys.executable, "-c", CREATE_DATABASE, drive / "store"], check=False)
+    assert done.returncode == errno.ENOSPC
