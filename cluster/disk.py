@@ -258,9 +258,13 @@ def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
     One writer at a time: the temporary file is `NAME.new`.
     """
     new = file.with_name(f"{file.name}.new")
-    with open(new, "wb", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
-        opened.write(content)
-        sync_file(opened)
+    try:
+        with open(new, "wb", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
+            opened.write(content)
+            sync_file(opened)
+    except OSError as error:
+        error.filename = error.filename or str(file)  # a failed write does not say which drive is full
+        raise
     new.replace(file)
     sync_directory(file.parent)
 

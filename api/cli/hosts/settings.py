@@ -1,32 +1,49 @@
 """Copies the settings that all hosts share from a file into a host's `cluster.toml`, for `trilith autojoin --settings`.
 
 The file owns each section that it has. The folder keeps a copy of it, so that a section which was removed from the file
-returns to its defaults.
+returns to its defaults. The keys that open a host to HTTPS come from `--public-url` and `trilith certificate`, so the
+file owns those only if it names them.
 """
 
 from pathlib import Path
 
 from cluster.config import FILE_NAME, parse_toml
 from cluster.disk import write_file
+from cluster.errors import Unavailable
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import read_sections
 
 APPLIED_FILE = "settings.applied.toml"
 
+_HTTPS_KEYS = ("public_url", "public_listen", "public_operator")
+
 
 def apply_settings(folder: Path, file: Path) -> None:
-    """Raises Refused (BadConfig) and changes nothing if the file is not valid. Raises Unavailable (ConfigInUse)."""
+    """Writes only what changes, so that a host starts on a full or read-only drive.
+
+    Raises Refused (BadConfig) and changes nothing if the file is not valid. Raises Unavailable (ConfigInUse,
+    NotStored).
+    """
     text, applied = file.read_bytes(), folder / APPLIED_FILE
     wanted = read_sections(text, file)
     former = read_sections(applied.read_bytes(), applied) if applied.exists() else {}
-    present = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
-    if wanted == former and present | wanted == present:
-        return  # without a write, so that a host starts on a full or read-only drive
 
     def change(document: Document) -> None:
+        s3 = document.get("s3", {})
+        kept = {key: s3[key] for key in _HTTPS_KEYS if key in s3 and key not in former.get("s3", ())}
         for name in former:
             document.pop(name, None)
         document.update(wanted)
+        if kept and isinstance(section := document.get("s3", {}), dict):
+            document["s3"] = kept | section
 
-    edit_config(str(folder), change, source=file)
-    write_file(applied, text, 0o600)
+    present = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
+    change(changed := dict(present))
+    if (changed, wanted) != (present, former):
+        try:
+            edit_config(str(folder), change, source=file)
+            write_file(applied, text, 0o600)
+        except OSError as error:
+            advice = "Make it writable, or start without --settings to serve with the stored settings"
+            message = f"the settings in {file} cannot be stored in {folder}: {error.strerror}. {advice}"
+            raise Unavailable("NotStored", message) from error

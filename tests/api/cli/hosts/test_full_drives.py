@@ -1,11 +1,9 @@
 """Hosts whose drive is full at their start. Their supervisors run from work folders."""
 
-import subprocess
-
 import pytest
 
 from api.cli.local.folders.folder_set import FolderSet
-from chaos.sim.machine.programs import boot
+from chaos.sim.machine.programs import boot, on_line
 from cluster.local.restored import JOINING_FILE
 from tests.remedies.site import Site, wait
 
@@ -37,8 +35,10 @@ def test_hosts_form_a_cluster_from_work_folders_and_keep_it_over_a_power_cut():
 def test_the_drive_has_all_of_a_join_when_the_command_ends():
     FolderSet.can_run_in_place = lambda _: False
     (site := Site()).start("--address=192.0.2.12", command="up", drives=3)
-    invitation = site.servers[0].type("host", "add", "--dir", site.folder, stdout=subprocess.PIPE)
-    token = invitation.stdout.readline().decode().split()[-2]
+    lines = []
+    on_line.append(lines.append)
+    site.servers[0].type("host", "add", "--dir", site.folder)
+    [token] = wait(lambda: [line.split()[-2] for line in lines if "trilith join " in line])
     site.servers.append(second := site.new_server())
     site.run("join", token, server=second)
     second.command = ["up", second.folder]
