@@ -71,7 +71,7 @@ def test_an_optimized_python_is_preferred_unless_another_one_is_named(find, tmp_
         ("uv from PyPI", {"python3": WITH_ENSUREPIP}),
         ("uv from PyPI", DEBIAN),
         ("uv from PyPI", DEBIAN | {"apt-get": WITHOUT_LISTS}),
-        ("micromamba", DEBIAN | {"apt-get": "exit 1", "micromamba": CONDA}),
+        ("micromamba", DEBIAN | {"micromamba": CONDA}),
         ("mamba", {"micromamba": FAILS_LATE, "mamba": CONDA}),
         ("conda", {"mamba": INSTALLS_JUNK, "conda": CONDA}),
     ],

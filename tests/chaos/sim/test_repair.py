@@ -23,10 +23,8 @@ BROKEN = {
 }
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [pytest.param(seed, marks=pytest.mark.slow if seed == 1 else pytest.mark.exhaustive) for seed in (*range(6), 18)],
-)
+@pytest.mark.exhaustive  # the gate runs the real repair instead, in tests/probe/test_runbook.py
+@pytest.mark.parametrize("seed", [*range(6), 18])
 def test_lost_disks_are_repaired_by_all_rules(seed):
     assert not simulate(seed).broken
 

@@ -525,6 +525,7 @@ def test_each_subject_is_broken_by_some_case():
     assert {case.values[0] for case in CASES} == {*SUBJECTS}
 
 
+@pytest.mark.sample(*{case.values[0]: case.id for case in CASES}.values())  # one for each subject
 @pytest.mark.parametrize(("subject", "text", "command", "severity", "is_dated", "scenario"), CASES)
 async def test_a_fault_shows_everywhere(subject, text, command, severity, is_dated, scenario, monkeypatch):
     def matching(facts):
