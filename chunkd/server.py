@@ -306,7 +306,7 @@ class ChunkServer:
                 capacity=capacity.bytes_max,
                 pollers=pollers,
                 verifier=self._verifier.status(),
-                packs=self._store.compaction.usage(),
+                packs=store.compaction.usage(is_low=self._config.limits.is_nearly_full(total, free)),
                 loading=loading,
                 is_traced=self._relay.has(messages.TRACE_TOPIC, trio.current_time()),
                 drive_s=store.syncs.usual().drive_s,

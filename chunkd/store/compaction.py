@@ -7,7 +7,8 @@ Rules:
 * A pack stays unchanged for `kept_s` after its records were copied, because a program that copies the disk may have
   read the open pack before. A second pass then copies the records that are in the trash, and removes the pack.
 * A nearly full disk keeps neither such packs nor the trash.
-* An error is shown until the pack's next attempt, or until the disk has room if it was nearly full then.
+* An error is shown until the pack's next attempt. That may be far off, so a disk with room shows neither the errors
+  that it had while it was nearly full, nor those of packs that stay anyway.
 """
 
 import time
@@ -68,27 +69,31 @@ class Compaction:
         self._folder = packs.folder
         self._table = packs.table
         self._job: _Job | None = None
-        self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when, the last wait, and the error
+        self._retries: dict[int, tuple[float, float, str]] = {}  # by pack: when it failed, the wait, and the error
         self._failed_when_low: set[int] = set()
         self._emptied: set[int] = set()  # the packs after their first pass
         self._done = 0
         self._usage = PackUsage()
         self._usage_until = self._idle_until = 0.0
 
-    def usage(self) -> PackUsage:
+    def usage(self, *, is_low: bool = False) -> PackUsage:
         """The figures for the status."""
         if time.monotonic() >= self._usage_until:
-            self._usage, self._usage_until = self._sum_up(), self._next_look()
+            self._usage, self._usage_until = self._sum_up(is_low=is_low), self._next_look()
         return self._usage
 
     def _next_look(self) -> float:
         """Many processes poll the status. So a look at all packs is valid for a time that grows with their number."""
         return time.monotonic() + len(self._table.packs) // 100 / 10
 
-    def _sum_up(self) -> PackUsage:
+    def _sum_up(self, *, is_low: bool) -> PackUsage:
         with self._table.guard:
             packs = self._table.packs
-            errors = (error for number, (_, _, error) in self._retries.copy().items() if number in packs)
+            errors = (
+                error
+                for number, (_, _, error) in self._retries.copy().items()
+                if number in packs and (is_low or not (number in self._failed_when_low or self._rests(packs[number])))
+            )
             return PackUsage(
                 packs=len(packs),
                 chunks=self._table.count,
@@ -138,10 +143,12 @@ class Compaction:
         def is_overdue(pack: Pack) -> bool:
             return pack.expired_hour is not None and pack.expired_hour * HOUR_S + table.trash_s + OVERDUE_S <= now
 
+        # After the clock was set back, a failure lies in the future.
+        waiting = {number for number, (at, wait_s, _) in self._retries.copy().items() if at <= now < at + wait_s}
         with table.guard:
             table.expire()
-            packs = [pack for number, pack in table.packs.items() if self._retries.get(number, (now,))[0] <= now]
-            packs = [pack for pack in packs if is_low or pack.id.number not in self._emptied or not self._is_kept(pack)]
+            packs = [pack for number, pack in table.packs.items() if number not in waiting]
+            packs = [pack for pack in packs if is_low or not self._rests(pack)]
             if emptied := [pack for pack in packs if pack.id.number in self._emptied]:
                 return min(emptied, key=lambda pack: pack.id)
             if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
@@ -157,6 +164,10 @@ class Compaction:
         records = deque(contents.records)
         is_first = pack.id.number not in self._emptied and (self._is_kept(pack) or not deleted.keys() >= {*records})
         return _Job(pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first)
+
+    def _rests(self, pack: Pack) -> bool:
+        """Whether the pack is between its two passes."""
+        return pack.id.number in self._emptied and self._is_kept(pack)
 
     def _is_kept(self, pack: Pack) -> bool:
         is_needed = self._kept_s > 0 and any(target != pack.id for target in pack.moved_to)
@@ -236,4 +247,4 @@ class Compaction:
     def _postpone(self, pack: Pack, error: str) -> None:
         before = self._retries.get(pack.id.number)
         wait_s = min(2 * before[1], 24 * HOUR_S) if before else RETRY_S
-        self._retries[pack.id.number] = self._table.wall() + wait_s, wait_s, error
+        self._retries[pack.id.number] = self._table.wall(), wait_s, error

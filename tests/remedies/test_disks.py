@@ -134,6 +134,19 @@ def test_a_pack_could_not_be_compacted(site):
     site.follow()
 
 
+@pytest.mark.simulated
+def test_room_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing():
+    (site := Site()).start(timings=QUICK_GARBAGE | {"trash_s": 3600})
+    site.fail_in("chunk-1", Compaction, "_begin", OSError(errno.ENOSPC, "No space left on device"))
+    site.put("k")
+    site.http.s3("DELETE", "/files/k")
+    drive = site.servers[0].drives[0]
+    usual, drive.free_bytes = drive.free_bytes, NEARLY_FULL
+    site.problem("cannot free the space", "process restart")
+    drive.free_bytes = usual
+    wait(lambda: not site.status()["reasons"], timeout_s=20)
+
+
 @mends("garbage", "garbage collection is behind", "disk list")
 def test_garbage_waits_for_a_disk(site):
     garbage.BEHIND_S = 5

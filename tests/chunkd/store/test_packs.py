@@ -386,11 +386,12 @@ def test_the_small_packs_of_many_starts_are_merged(packed):
     packed.check(packed.data)
 
 
-@pytest.mark.parametrize("is_low", [True, False])
-def test_the_error_of_a_compaction_ends_with_its_cause(packed, monkeypatch, is_low):
-    def refuse(_chunks):
-        raise Unavailable("DiskFull", "no space left")
+def refuse(*_arguments):
+    raise Unavailable("DiskFull", "no space left")
 
+
+@pytest.mark.parametrize(("is_low", "later_s"), [(True, 0), (False, compaction.RETRY_S), (False, -600)])
+def test_the_error_of_a_compaction_ends_with_its_cause(packed, monkeypatch, is_low, later_s):
     store = packed.start(timings=NO_TRASH)
     names = packed.fill(10)
     store.delete(names[:3], 9)
@@ -399,11 +400,26 @@ def test_the_error_of_a_compaction_ends_with_its_cause(packed, monkeypatch, is_l
         failing.setattr(compaction, "EXPIRED_SHARE", 0.1)  # afterwards the pack is not due
         assert store.compaction.step(is_low=is_low)
         assert not store.compaction.step(is_low=is_low)
+    assert "no space" in store.compaction.usage(is_low=is_low).error
+    packed.now += later_s
+    compact(store)
+    assert not store.compaction.usage(is_low=is_low).error
+    packed.check(names[3:])
+
+
+def test_a_pack_that_stays_for_a_day_does_not_show_an_old_error(packed, monkeypatch):
+    store = packed.start(timings=NO_TRASH)
+    names = packed.fill(10)
+    store.delete(names[:7], 9)
+    place = packed.place(names[8])
+    flip(place.path, place.offset)
+    with monkeypatch.context() as failing:
+        failing.setattr(store.packs.loader, "read", refuse)
+        compact(store)
     assert "no space" in store.compaction.usage().error
-    packed.now += 0 if is_low else compaction.RETRY_S
+    packed.now += compaction.RETRY_S
     compact(store)
     assert not store.compaction.usage().error
-    packed.check(names[3:])
 
 
 def test_readers_writers_and_upkeep_run_beside_compaction(packed, monkeypatch):
