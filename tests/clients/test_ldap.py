@@ -2,8 +2,10 @@
 
 import socket
 import ssl
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from types import SimpleNamespace
 from urllib.parse import urlencode
 from xml.etree import ElementTree as ET
 
@@ -192,6 +194,18 @@ async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd
         assert (answer.status, b"cannot be used" in answer.body, b"127.0.0.1" in answer.body) == (503, True, False)
         assert [(await one("GET", "/default")).status for one in (ann, bob)] == [403, 200]
         await w.shows("degraded", 0, f"127.0.0.1:{slapd.port} cannot be reached", "trilith ldap test")
+
+
+async def test_a_removed_user_is_refused_after_the_clock_was_set_back(slapd, monkeypatch):
+    monkeypatch.setattr(users, "_LOOK_UP_S", 60)
+    monkeypatch.setattr("api.access.keyring.CACHE_S", 0)
+    async with running_cluster(chunkds=1, ldap=slapd.config()) as cluster:
+        with monkeypatch.context() as ahead:
+            ahead.setattr(users, "time", SimpleNamespace(time=lambda: time.time() + 86_400))
+            ann = await client_of(cluster, "ann")
+            assert (await ann("GET", "/default")).status == 200
+        slapd.remove(person("ann"))
+        assert (await ann("GET", "/default")).status == 403
 
 
 async def test_an_administrator_with_400_groups_uses_the_console(slapd):

@@ -146,7 +146,8 @@ class LdapUsers:
         self._remember(user, known)
         with trio.move_on_after(_LOOK_UP_S):
             async with known.lock:
-                if time.time() >= known.asked_s + (RECHECK_S if known.has_answered else _RETRY_S):
+                age_s = time.time() - known.asked_s  # negative after the clock was set back
+                if not 0 <= age_s < (RECHECK_S if known.has_answered else _RETRY_S):
                     await trio.to_thread.run_sync(
                         self._look_up, user, known, abandon_on_cancel=True, limiter=self._look_ups
                     )
