@@ -13,10 +13,10 @@ from api.backup.mending import Mending, store_verdict
 from api.backup.saved import NAMED_MAX, loss_of, open_rows
 from api.backup.streams import SortedRecords
 from api.steward.backups import host_name
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.owner import other_owner
-from cluster.work_folder import live_folder
+from cluster.local.supervisor import live_config
 from metaraft.backup.runs import find_record, record_damage
 
 
@@ -62,7 +62,7 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
         store_verdict(destination)
     with suppress(TrilithError, OSError):
         if config is None and newest and newest[0].folder and other_owner(Path(newest[0].folder)) is None:
-            config = load(live_folder(Path(newest[0].folder)) / FILE_NAME)
+            config = live_config(Path(newest[0].folder))
         if config is not None:
             with connect(replace(config, chunkd=())) as cluster:
                 return cluster.call(record_damage, cluster.admin.meta, destination.name, destination.damaged[news[0]])

@@ -73,7 +73,7 @@ _POLL_S = 0.1
     envvar="TRILITH_SETTINGS",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
-    "TRILITH_SETTINGS).",
+    "TRILITH_SETTINGS). The host keeps its HTTPS settings unless the file names them.",
 )
 @apply_option
 @disk_option
