@@ -217,7 +217,7 @@ class Compaction:
                     if content := valid_content(record, file.read(record.offset, record.size)):
                         chunks.append(Chunk(record.name, *content, mark.hour if mark else None))
                     elif mark is None:
-                        self._packs.note_verified(record, is_good=False)
+                        self._packs.quarantine(record)
                         job.must_stay = True
                 handled += 1
         if chunks:

@@ -116,7 +116,8 @@ class Packs:
         list is good, and gets a new record if the disk takes one. Raises Unavailable (Loading, Overloaded)."""
         while found := self._read(name, direct=True):
             is_good = is_intact(*found)
-            # After a passing read error, the pack's log marks an intact record as corrupt for good.
+            # After a passing read error, the pack's log marks an intact record as corrupt for good. So only a new
+            # record ends its quarantine.
             needs_record = name in self.table.corrupt if is_good else mend
             if needs_record and (content := valid_content(*found[1:])):
                 self.folder.health.errors += not is_good
@@ -125,20 +126,20 @@ class Packs:
                     self.append([Chunk(name, *content)])
                     self.folder.write_marks()
                     return "good"
-            if self.note_verified(found[1], is_good=is_good):
-                if not is_good:
-                    self.folder.write_marks()
-                return "good" if is_good else "bad"
+            if is_good and name not in self.table.corrupt:
+                if self.table.has(found[1]):
+                    return "good"
+            elif self.quarantine(found[1]):
+                self.folder.write_marks()
+                return "bad"
         return "missing"
 
-    def note_verified(self, record: Record, *, is_good: bool) -> bool:
-        """Move a record into the quarantine or out of it. False: the table does not have the record any more."""
+    def quarantine(self, record: Record) -> bool:
+        """Move a record into the quarantine. False: the table does not have the record any more."""
         with self.table.guard:
             if not self.table.has(record):
                 return False
-            if is_good:
-                self.table.corrupt.pop(record.name, None)
-            elif record.name not in self.table.corrupt:
+            if record.name not in self.table.corrupt:
                 self.table.mark(record, Fate.CORRUPT)
                 self.folder.health.errors += 1
             return True

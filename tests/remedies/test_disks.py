@@ -167,6 +167,21 @@ def damage(site, drives):
     site.run("check", "--read", code=8)
 
 
+@pytest.mark.simulated
+def test_the_only_replica_returns_after_a_passing_read_error_on_a_full_drive():
+    (site := Site()).start()
+    body, drive = site.put("k"), site.servers[0].drives[0]
+    inode = drive.inode(str(next(drive.folder.rglob("*.pack"))))
+    inode.is_unreadable = True
+    site.run("check", "--read", code=8)
+    usual, drive.free_bytes, inode.is_unreadable = drive.free_bytes, 0, False
+    time.sleep(20)
+    assert site.http.s3("GET", "/files/k").body == body
+    drive.free_bytes = usual
+    site.wait_ok()
+    site.run("check", "--read")
+
+
 @mends("replicas", "no replica", "check")
 def test_an_object_is_lost(site):
     site.start()

@@ -80,6 +80,10 @@ def packed(tmp_path, monkeypatch):
     made.store.close()
 
 
+def refuse(*_arguments):
+    raise Unavailable("DiskFull", "no space left")
+
+
 # ---- puts
 
 
@@ -149,13 +153,18 @@ def test_each_chunk_of_a_batch_has_its_own_result(packed):
 
 
 @pytest.mark.parametrize("by", ["repair", "scrub"])
-def test_a_record_that_was_unreadable_for_a_while_leaves_the_quarantine_for_good(packed, by):
+def test_a_record_that_was_unreadable_for_a_while_leaves_the_quarantine_for_good(packed, monkeypatch, by):
     store = packed.start()
     [name] = packed.fill(1)
     place = packed.place(name)
     flip(place.path, place.offset)
     assert store.report(name) == "bad"
     flip(place.path, place.offset)
+    with monkeypatch.context() as full:
+        full.setattr(store.packs.writer, "append", refuse)
+        with pytest.raises(Unavailable, match="no space"):
+            put(store, packed.data[name])
+        assert (store.report(name), store.quarantined(), read(store, name)) == ("bad", [name], packed.data[name])
     put(store, packed.data[name]) if by == "repair" else store.report(name)
     assert packed.place(name).state == "live"
     assert packed.start().quarantined() == []
@@ -384,10 +393,6 @@ def test_the_small_packs_of_many_starts_are_merged(packed):
     packed.compact_for_a_day()
     assert len(packed.files()) == compaction.SMALL_PACKS_MAX + 1
     packed.check(packed.data)
-
-
-def refuse(*_arguments):
-    raise Unavailable("DiskFull", "no space left")
 
 
 @pytest.mark.parametrize(("is_low", "later_s"), [(True, 0), (False, compaction.RETRY_S), (False, -600)])
