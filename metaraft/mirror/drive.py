@@ -12,7 +12,7 @@ from typing import NamedTuple
 import trio
 
 from cluster.backoff import Backoff
-from cluster.disk import Disk, write_all
+from cluster.disk import FULL, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
 from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
 from cluster.volumes import volume_of
@@ -24,6 +24,9 @@ REMOVAL_S = 300.0
 """Freeing the blocks of a large mirror may take this much longer than other accesses (chosen)."""
 
 BACKOFF = Backoff(5.0, 600.0)
+
+FULL_RETRY_S = 20.0
+"""A full drive may get room at any time. It waits no longer than this, or ten times its failed attempt (chosen)."""
 
 
 class DriveFacts(NamedTuple):
@@ -59,7 +62,10 @@ class Drive:
         """Leave the drive alone for a while, and at least for as long as the failed attempt took."""
         self.failures += 1
         self.problem = reason_of(error)
-        self._retry_at = trio.current_time() + max(BACKOFF.after(self.failures), wasted_s)
+        wait_s = BACKOFF.after(self.failures)
+        if isinstance(error, OSError) and error.errno in FULL:
+            wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
+        self._retry_at = trio.current_time() + max(wait_s, wasted_s)
 
     async def read_facts(self) -> None:
         def read() -> tuple[Path, str, str, DriveFacts]:
