@@ -143,6 +143,9 @@ def test_room_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing()
     drive = site.servers[0].drives[0]
     usual, drive.free_bytes = drive.free_bytes, NEARLY_FULL
     site.problem("cannot free the space", "process restart")
+    drive.free_bytes = 0
+    site.problem("chunk-1 is full", "disk add")
+    assert [one["command"] for one in site.status()["findings"] if "cannot free" in one["text"]] == [""]
     drive.free_bytes = usual
     wait(lambda: not site.status()["reasons"], timeout_s=20)
 
@@ -175,7 +178,7 @@ def test_the_only_replica_returns_after_a_passing_read_error_on_a_full_drive():
     inode.is_unreadable = True
     site.run("check", "--read", code=8)
     usual, drive.free_bytes, inode.is_unreadable = drive.free_bytes, 0, False
-    time.sleep(20)
+    site.problem("Keep it: a repair may succeed", "check")
     assert site.http.s3("GET", "/files/k").body == body
     drive.free_bytes = usual
     site.wait_ok()
@@ -301,6 +304,23 @@ def test_no_drive_has_room_for_the_mirror(site):
     assert "full" in site.follow()
     for drive in drives:
         drive.free_bytes = TOTAL_BYTES // 2
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("layout", [{}, {"drives": 4}, {"hosts": 3, "drives": 2}], ids=["folder", "drives", "hosts"])
+def test_all_heals_soon_after_drives_were_full_for_long(layout):
+    (site := Site()).start(**layout)
+    time.sleep(5)
+    drives = site.servers[0].drives
+    for drive in drives:
+        drive.free_bytes = 0
+    for number in range(5):
+        site.http.s3("PUT", f"/files/{number}", bytes(4000))
+    time.sleep(350)
+    assert site.status()["reasons"]
+    for drive in drives:
+        drive.free_bytes = TOTAL_BYTES // 2
+    wait(lambda: site.status()["reasons"], lambda reasons: not reasons, timeout_s=45)
 
 
 @mends("mirrors", "is slow or hangs", "disk list")

@@ -22,5 +22,7 @@ def read(survey: Survey, report: Report) -> None:
         # A failed or read-only disk has a finding of its own.
         if disk.packs and disk.packs.error and disk.state in ("ok", "full"):
             text = f"{disk.name} cannot free the space of deleted chunks: {disk.packs.error}"
-            report.add("degraded", text, "process", "restart", disk.name, *force, host=disk.host, node=disk.name)
+            # A restart makes no room. The finding of the full disk has the remedy.
+            remedy = () if disk.state == "full" else ("process", "restart", disk.name, *force)
+            report.add("degraded", text, *remedy, host=disk.host, node=disk.name)
     report.tables.append((("disk",), _PACKS, [((disk.name,), disk.packs) for disk in disks if disk.packs]))

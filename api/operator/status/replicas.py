@@ -26,7 +26,7 @@ from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import Report, Survey, listed
 from cluster.local.restored import restoring_from
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
@@ -64,7 +64,10 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             )
         else:
             which = "it" if facts.lost_objects and facts.lost_objects.count == 1 else "them"
-            report.add("degraded", f"{text}. Upload {which} again, or delete {which}", "check")
+            advice = f"Upload {which} again, or delete {which}"
+            if stuck := [one.name for one in survey.statuses if one.bad and one.state in ("full", "read_only")]:
+                advice = f"Keep {which}: a repair may succeed once {listed(stuck)} can be written to"
+            report.add("degraded", f"{text}. {advice}", "check")
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
         has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
