@@ -16,7 +16,7 @@ from api.data.layout import Layout, Site, grouped
 from api.http.counters import Row
 from api.operator.schema import ProtectionFacts, StatusFacts
 from api.operator.status.codings import read_codings, read_schemes
-from api.operator.status.replicas import chunks_have, read_sample
+from api.operator.status.replicas import chunks_have, read_damaged, read_sample
 from api.operator.status.report import NAMES_MAX, Report, Survey, listed
 from api.operator.status.rewrites import read_rewrites
 from cluster.ports import host_of
@@ -49,7 +49,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if layout.may_crowd:
         page = await survey.shared(read_sample)
         counted = 0 if page.cursor is None or space.repair is None else space.repair.crowded
-        facts.crowded = max(layout.count_crowded(page.chunks), counted)
+        chunks = {one.place: one for one in (*page.chunks, *await survey.shared(read_damaged))}
+        facts.crowded = max(layout.count_crowded(chunks.values()), counted)
         if facts.crowded:
             about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
             report.add(

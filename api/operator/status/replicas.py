@@ -17,6 +17,8 @@ from collections.abc import Iterable, Mapping, Set
 from itertools import islice
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
@@ -81,6 +83,26 @@ async def read_sample(survey: Survey) -> ChunksFound:
     return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
 
 
+async def read_damaged(survey: Survey) -> list[ListedChunk]:
+    """The chunks of which daemons report corrupt or missing files, without the holders of those files."""
+    damaged = _damaged(survey)
+
+    def intact(chunk: ListedChunk) -> ListedChunk:
+        holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
+        return replace(chunk, holders=holders, fragments=tuple(map(intact, chunk.fragments)))
+
+    return [intact(one) for one in await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))]
+
+
+def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
+    """The disks that report a file as corrupt or missing, by the id of the file."""
+    damaged = defaultdict[bytes, set[bytes]](set)
+    for status in survey.statuses:
+        for replica in (*status.bad, *status.missing):
+            damaged[replica.chunk_id].add(status.disk_id)
+    return damaged
+
+
 def chunks_have(count: int) -> str:
     """The start of a sentence about so many chunks."""
     return plural(count, "chunk has", "chunks have")
@@ -113,12 +135,9 @@ def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str
 async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
     reachable, absent_after_s = survey.serving, survey.config.timings.absent_after_s
     away = [disk for disk in disks_in_use(space) if disk.disk_id not in reachable]
-    damaged = defaultdict[bytes, set[bytes]](set)
-    for status in survey.statuses:
-        for replica in (*status.bad, *status.missing):
-            damaged[replica.chunk_id].add(status.disk_id)
+    damaged = _damaged(survey)
     has_reports = bool(survey.nodes.queued_reports) or any(status.short for status in survey.statuses)
-    reported = await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
+    reported = await survey.shared(read_damaged)
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
     if away or has_reports or Layout.of(space, survey.nodes).may_crowd:

@@ -71,6 +71,11 @@ class Located:
         """The redundancy if all daemons return that do not respond, except those of the `absent` disks."""
         return redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
 
+    @property
+    def has_lost_file(self) -> bool:
+        """Whether a disk that its rows name lacks its file, or has it in quarantine."""
+        return any(not one.there.issuperset(one.file.holders) for one in self.files)
+
     def is_sound(self, disks: DiskSet) -> bool:
         """Whether only its placement could show that it needs work. It has no file too few or too many, and each file
         is on a disk of its own that takes chunks, in enough zones."""

@@ -125,10 +125,12 @@ class Replicas:
     async def restore(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
     ) -> list[Located]:
-        """Make the missing files of chunks that are not whole. `spread` is as for `plan`."""
+        """Make the missing files of chunks that are not whole, or have lost a file. In the middle of a move, the
+        other files may be enough in number but share a zone. `spread` is as for `plan`."""
         located = await self.locate(chunks)
         await self.salvage(located, on_made)
-        await self._make([pair for pair in self.plan(located, disks, spread=spread) if pair[1].lacking], on_made)
+        plans = self.plan(located, disks, spread=spread)
+        await self._make([(one, plan) for one, plan in plans if plan.lacking or one.has_lost_file], on_made)
         return located
 
     def judge(self, located: Sequence[Located], disks: DiskSet) -> Work:
