@@ -32,7 +32,9 @@ from cluster.local.supervisor import role_command
 from cluster.log import get_logger
 from cluster.machine import is_memory_used_up
 from cluster.memory import memory_budget
+from cluster.process import running_time
 from cluster.rpc.streams import Connection
+from cluster.tasks import open_tasks
 
 PAUSE_S = 10.0
 """No process starts for this long after one has failed. Each further failure in a row adds as much (chosen)."""
@@ -62,7 +64,7 @@ class _Extra:
     surplus: float | None = None  # for the next reply
     silent_rounds: int = 0
     empty_rounds: int = 0
-    is_stopping: bool = False
+    stopping: trio.Event = field(default_factory=trio.Event)
 
     def take(self, arrivals: list[Arrival], *, is_public: bool) -> bool:
         """Pass connections to the process and close them here, or return False."""
@@ -156,7 +158,7 @@ class Pool(trio.abc.AsyncResource):
             extra.silent_rounds += 1
             if extra.silent_rounds > _SILENT_ROUNDS_MAX:
                 extra.scope.cancel()
-        running = [extra for extra in self._extras if not extra.is_stopping]
+        running = [extra for extra in self._extras if not extra.stopping.is_set()]
         active = self._active + sum(extra.active for extra in running)
         most = 1 if closed_port(self.workers, "object") else self._most  # only this process would fail health checks
         self._wanted = min(most, demand.wanted(min(self._wanted, 1 + len(running)), cores, active))
@@ -187,9 +189,7 @@ class Pool(trio.abc.AsyncResource):
             self._stop(extra)
 
     def _stop(self, extra: _Extra) -> None:
-        if not extra.is_stopping:
-            extra.is_stopping = True
-            extra.scope.relative_deadline = _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0
+        extra.stopping.set()
         if extra.channel is not None:
             extra.channel.close()
         self._takers = [other for other in self._takers if other is not extra]
@@ -213,7 +213,7 @@ class Pool(trio.abc.AsyncResource):
             end: End = await self._run_process(extra)
         except OSError as error:
             end = error
-        if extra.is_stopping and not (end and extra.report):
+        if extra.stopping.is_set() and not (end and extra.report):
             self._failures = 0
             _log.info("extra_process_ended", extra=extra.number)
         else:
@@ -241,12 +241,21 @@ class Pool(trio.abc.AsyncResource):
             _log.info("extra_process_started", extra=extra.number, pid=child.pid)
             try:
                 with extra.scope:
-                    with suppress(trio.BrokenResourceError):
-                        await self._follow_reports(extra, link)
-                    await child.wait()
+                    async with open_tasks() as nursery:
+                        nursery.start_soon(self._limit_stop, extra)
+                        with suppress(trio.BrokenResourceError):
+                            await self._follow_reports(extra, link)
+                        await child.wait()
+                        nursery.cancel_scope.cancel()
             finally:
                 child.kill()
         return await child.wait()
+
+    async def _limit_stop(self, extra: _Extra) -> None:
+        await extra.stopping.wait()
+        for wait_s in running_time(_STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0):
+            await trio.sleep(wait_s)
+        extra.scope.cancel()
 
     async def _follow_reports(self, extra: _Extra, link: Connection) -> None:
         given = self.config, self.node, self.credentials, self.cluster_key

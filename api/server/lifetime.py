@@ -4,17 +4,21 @@ import gc
 import os
 import signal
 import threading
+import time
 
 import trio
 
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
-from cluster.process import keep_freed_memory
+from cluster.process import keep_freed_memory, running_time
 
 _log = get_logger("api")
 
 _HARD_SHARE = 0.9
 """Share of `shutdown_s` after which the process exits even if something hangs, before the supervisor kills it."""
+
+_LOG_S = 0.2
+"""How long that exit waits for its line in the log, whose drive may be what hangs (chosen)."""
 
 
 def tune_process() -> None:
@@ -43,7 +47,13 @@ async def await_signal(
 
 def begin_shutdown(stopping: trio.Event, shutdown_s: float) -> None:
     """Set `stopping`, and end the process if it still runs shortly before `shutdown_s`."""
-    exit_timer = threading.Timer(_HARD_SHARE * shutdown_s, os._exit, (RoleExit.INTERNAL,))
-    exit_timer.daemon = True
-    exit_timer.start()
+    threading.Thread(target=_exit_after, args=(_HARD_SHARE * shutdown_s,), daemon=True).start()
     stopping.set()
+
+
+def _exit_after(seconds: float) -> None:
+    for wait_s in running_time(seconds):
+        time.sleep(wait_s)
+    threading.Timer(_LOG_S, os._exit, (RoleExit.INTERNAL,)).start()
+    _log.error("stop_timed_out", seconds=seconds)
+    os._exit(RoleExit.INTERNAL)

@@ -7,7 +7,7 @@ import subprocess
 import trio
 
 from cluster.exit_codes import RoleExit
-from cluster.process import OtherProcess, open_pidfd
+from cluster.process import OtherProcess, open_pidfd, running_time
 
 _END_POLL_S = 0.01  # polling interval for a process that was told to end
 _POLL_S = 0.5  # polling interval when no pidfd can be opened
@@ -57,9 +57,10 @@ async def wait_for_exit(process: subprocess.Popen[bytes]) -> int:
 
 async def ends_within(process: OtherProcess, timeout_s: float) -> bool:
     """Wait for the end of a process that is not our child. False after the timeout."""
-    with trio.move_on_after(timeout_s):
-        while not process.has_ended():  # noqa: ASYNC110 - an old kernel has no event for this
-            await trio.sleep(_END_POLL_S)
+    for wait_s in running_time(timeout_s, _END_POLL_S):  # an old kernel has no event for this
+        if process.has_ended():
+            break
+        await trio.sleep(wait_s)
     return process.has_ended()
 
 

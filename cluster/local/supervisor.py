@@ -63,6 +63,7 @@ from cluster.process import (
     find_process,
     read_pid,
     remove_pid,
+    running_time,
     start_time,
     write_pid,
 )
@@ -575,9 +576,10 @@ class Supervisor:
         if process is None or process.returncode is not None:
             return
         process.terminate()
-        with trio.move_on_after(self._config.timings.shutdown_s):
-            await wait_for_exit(process)
-            return
+        for wait_s in running_time(self._config.timings.shutdown_s):
+            with trio.move_on_after(wait_s):
+                await wait_for_exit(process)
+                return
         self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
         with trio.move_on_after(_KILLED_S):

@@ -1,0 +1,92 @@
+"""The stop of a host ends each role in order, unless that role hangs."""
+
+import signal
+import time
+from http.client import HTTPConnection
+from itertools import cycle, islice
+
+import pytest
+import trio
+
+from api.data.writer import Writer
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
+from chaos.sim.whole.transcript import name_of
+from cluster.exit_codes import RoleExit
+from tests.remedies.site import Site, wait
+
+pytestmark = pytest.mark.simulated
+
+
+def begin_stop(server):
+    """Returns the roles."""
+    [supervisor] = (one for one in server.processes() if name_of(one) in ("server", "up"))
+    WORLD.send_signal(supervisor, signal.SIGTERM)
+    return [one for one in server.processes() if "--node" in one.name]
+
+
+def exit_codes(roles):
+    return {name_of(one): code for one in roles if (code := WORLD.join(one, 60)) != RoleExit.DONE}
+
+
+def pause_in_stop(server, api):
+    """Freeze all processes of a server for longer than `shutdown_s`, when an API process has nearly stopped."""
+    finish = Writer.finish
+
+    async def finish_after_a_pause(writer):
+        if WORLD.process is api:
+            for one in (paused := server.processes()):
+                WORLD.send_signal(one, signal.SIGSTOP)
+            WORLD.after(30, lambda: [WORLD.send_signal(one, signal.SIGCONT) for one in paused])
+            WORLD.sleep(0.01)
+            await trio.sleep(0.1)
+        await finish(writer)
+
+    Writer.finish = finish_after_a_pause
+
+
+@pytest.mark.parametrize("layout", [{}, {"drives": 4}, {"hosts": 3}], ids=["folder", "drives", "hosts"])
+def test_a_pause_of_the_whole_host_does_not_use_up_the_time_of_its_stop(layout):
+    (site := Site()).start(**layout)
+    site.put("k")
+    pause_in_stop(site.servers[0], site.process("api-1"))
+    began = WORLD.now
+    assert exit_codes(begin_stop(site.servers[0])) == {}
+    assert WORLD.now > began + 30
+
+
+def test_a_pause_kills_no_extra_process_that_is_stopping():
+    (site := Site()).start()
+    time.thread_time, server = time.monotonic, site.servers[0]
+    clients = [HTTPConnection(server.host.address, 9000) for _ in range(4)]
+    for client in islice(cycle(clients), 100):
+        client.request("GET", "/minio/health/live")
+        client.getresponse().read()
+        time.sleep(0.05)
+    assert site.status()["api"]["extra_processes"] == 1
+    [extra] = (one for one in server.processes() if "--extra" in one.name)
+    pause_in_stop(server, extra)
+    began = WORLD.now
+    assert exit_codes(begin_stop(server)) == {}
+    assert WORLD.now > began + 30
+
+
+@pytest.mark.parametrize("others", ["off", "stopped"])
+def test_a_host_that_starts_without_a_quorum_stops_in_order(others):
+    (site := Site()).start(hosts=3)
+    for server in site.servers:
+        server.cut_power()
+    for server in site.servers[: 1 if others == "off" else 3]:
+        boot(server.host)
+    site.launch(server := site.servers[0])
+    while "api-1" not in map(name_of, server.processes()):
+        time.sleep(0.01)
+    time.sleep(0.1)
+    assert exit_codes(begin_stop(server)) == {}
+
+
+def test_an_api_process_that_hangs_in_its_stop_says_so():
+    (site := Site()).start()
+    site.fail_in("api-1", Writer, "finish")
+    assert exit_codes(begin_stop(site.servers[0])) == {"api-1": RoleExit.INTERNAL}
+    wait(lambda: "stop_timed_out" in (site.folder / "run/api-1.log").read_text())
