@@ -25,11 +25,6 @@ class KeyFindings(msgspec.Struct):
     keyless_count: int = 0
     keyless: list[Keyless] = []
 
-    @property
-    def any(self) -> bool:
-        """Whether something was found."""
-        return bool(self.wrong or self.keyless)
-
 
 class ChunkCount(msgspec.Struct, frozen=True):
     """A chunk (id in hex) with `found` references, while its row counts `stored`. `stored` is None without a row."""

@@ -74,6 +74,7 @@ class Report(msgspec.Struct):
       those of `objects_affected` that have no other difference.
     * `disagreeing` lists the first coded chunks with a fragment that is intact, but does not fit the others.
     * `mirrors` has the faults of the mirrors of the metadata.
+    * `unwritable` has the disks that take no replicas, each with the reason, if a repair has left chunks without some.
     """
 
     chunks: int = 0
@@ -99,6 +100,7 @@ class Report(msgspec.Struct):
     damaged: list[Damage] = []
     disagreeing: list[str] = []
     mirrors: list[str] = []
+    unwritable: dict[str, str] = {}
 
     @property
     def complete(self) -> bool:
@@ -109,14 +111,9 @@ class Report(msgspec.Struct):
     @property
     def equal(self) -> bool:
         """No difference was found."""
-        counters = self.counters
-        wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
-        of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes or counters.past
-        of_keys = counters.named_keys.any or (self.read and self.read.keys.failed)
-        others = counters.backups or counters.savings or counters.slices or self.mirrors
-        others = counters.backups or counters.savings or counters.inventory or counters.version_ids or self.mirrors
-        return not (of_chunks or wrong or of_jobs or of_keys or others)
+        of_keys = self.read and self.read.keys.failed
+        return self.counters == WrongCounters() and not (of_chunks or of_keys or self.mirrors)
 
 
 class Comparison:
@@ -150,6 +147,9 @@ class Comparison:
         if repair and not check.silent:
             await self._drop_excess(check)
         await self._trace()
+        if repair and (report.faulty or report.beyond):
+            statuses = (node.status for node in self._admin.nodes.status())
+            report.unwritable = {one.name: one.reason or one.state for one in statuses if one and one.state != "ok"}
         if report.crowded:
             report.wrong_zones = list(check.layout.wrong_zones(1))
         report.orphans_compared = not replicas_move(space) and not space.paused

@@ -227,6 +227,8 @@ def _print(report: Report, folder: str) -> None:
     if report.added or report.made:
         made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
         say(f"{made} made, {added} added to the metadata")
+    for name, reason in report.unwritable.items():
+        say(f"the repair cannot store replicas on {name}: {shown(reason)}")
     for unread in report.read.unread if report.read else ():
         say(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
     _print_keys(report.read)

@@ -20,7 +20,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
-from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
+from metaraft.protocol.check import ChunkCount, KeyFindings, UsageCount, WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
@@ -440,6 +440,12 @@ async def test_nothing_is_deleted_while_a_daemon_does_not_respond(tmp_path: Path
 
 
 # ---- text
+
+
+@pytest.mark.parametrize("kind", WrongCounters.__struct_fields__)
+def test_each_kind_of_wrong_counter_is_a_difference(kind):
+    wrong = {"wrong_chunks": 1, "named_keys": KeyFindings(["wrong"])}.get(kind, ["wrong"])
+    assert not Report(counters=WrongCounters(**{kind: wrong})).equal
 
 
 def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]) -> None:
