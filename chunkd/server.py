@@ -336,6 +336,9 @@ class ChunkServer:
             return True
 
         while await self._threads.read(is_present):
+            if self._space is not None:
+                _, _, total, free, _ = self._space[1]
+                self._upkeep.note_space(is_low=self._limits.is_nearly_full(total, free))
             await tick(WATCH_S, ticks=1 if time.monotonic() < self._threads.write_began_at + DOZE_S else 2)
         raise DiskGone(f"{self._config.path(self._node.directory)} is no longer a disk")
 

@@ -30,6 +30,8 @@ class Upkeep:
         self._store = store
         self._threads = threads
         self._woken = trio.Event()
+        self._is_low = False
+        self._became_low = trio.Event()
         self._grace_until = trio.current_time() + min(GRACE_S, store.packs.table.trash_s)
 
     async def run(self) -> None:
@@ -38,10 +40,18 @@ class Upkeep:
             nursery.start_soon(self._compact_forever)
             while True:
                 await self._empty_trash()
-                await trio.sleep(UPKEEP_S)
+                with trio.move_on_after(UPKEEP_S):
+                    await self._became_low.wait()
+                self._became_low = trio.Event()
                 self._close_sources()
                 self.wake_compaction()
                 await self._update_tables()
+
+    def note_space(self, *, is_low: bool) -> None:
+        """Work at once when the disk becomes nearly full, because it does not report `full` while it has a trash."""
+        if is_low and not self._is_low:
+            self._became_low.set()
+        self._is_low = is_low
 
     def wake_compaction(self) -> None:
         """Records may have expired."""

@@ -185,6 +185,34 @@ def test_the_only_replica_returns_after_a_passing_read_error_on_a_full_drive():
     site.run("check", "--read")
 
 
+@pytest.mark.simulated
+def test_an_idle_disk_with_a_trash_is_soon_shown_as_full():
+    (site := Site()).start(drives=4, timings={"horizon_s": 4, "renew_s": 1})
+    for number in range(4):
+        site.put(number, 2 * MIB)
+        site.http.s3("DELETE", f"/files/{number}")
+    drive = site.servers[0].drives[3]
+    wait(lambda: any(one.is_file() for one in drive.folder.glob("*/trash/**/*")))
+    time.sleep(70 - WORLD.now % 60)  # soon after a regular upkeep
+    drive.free_bytes = 0
+    wait(lambda: "chunk-4 is full" in str(site.status()["reasons"]), timeout_s=8)
+
+
+@pytest.mark.simulated
+def test_a_repair_names_the_full_disk_that_prevents_it():
+    (site := Site()).start(drives=3)
+    site.put("k", MIB)
+    time.sleep(2)
+    drive = site.servers[0].drives[2]
+    usual, drive.free_bytes = drive.free_bytes, 0
+    replicas_below(drive.folder)[-1].zero()
+    site.run("check", "--read", "files", code=8)
+    assert "the repair cannot store replicas on chunk-3: " in site.run("check", "--repair", code=8)
+    drive.free_bytes = usual
+    site.wait_ok()
+    assert "cannot store" not in site.run("check", "--repair")
+
+
 @mends("replicas", "no replica", "check")
 def test_an_object_is_lost(site):
     site.start()
