@@ -191,3 +191,31 @@ def test_the_status_leads_a_grown_server_to_three_copies():
     site.follow(finding=wait(advice, lambda found: "settings set" in str(found))[0])
     wait(site.status, lambda found: found.get("protection") and found["protection"]["survives_host"])
     assert not advice()
+
+
+@pytest.mark.simulated
+def test_the_status_is_not_ok_before_all_listed_hosts_have_joined():
+    (site := Site()).begin(hosts=3)
+    while (found := site.status())["reasons"]:
+        time.sleep(0.05)
+    assert len({one["host"] for one in found["members"]}) == 3
+
+
+@pytest.mark.simulated
+def test_a_host_that_is_added_to_the_list_is_a_problem_until_it_joins_but_not_once_it_is_removed():
+    site = Site()
+    names = [f"192.0.2.{10 + len(NETWORK.hosts) + number}" for number in range(4)]
+    site.start(f"--hosts={site.file('hosts', ' '.join(names[:3]))}", hosts=3)
+    site.file("hosts", " ".join(names))
+    [finding] = (one for one in site.status()["findings"] if "has not joined" in one["text"])
+    assert (finding["severity"], finding["host"], finding["command"]) == ("degraded", names[3], "")
+    site.file("hosts", "")
+    assert site.status()["state"] == "degraded"
+    site.file("hosts", " ".join(names))
+    new, first = site.new_server(), site.servers[0]
+    new.command = [str(word).replace(first.host.name, new.host.name) for word in first.command]
+    site.launch(new)
+    site.wait_ok()
+    assert len(site.status()["hosts"]) == 4
+    site.run("host", "remove", names[3], "--yes")
+    site.wait_ok()

@@ -22,7 +22,7 @@ from api.cli.declarations.at_start import VARIABLE, apply_at_start, apply_option
 from api.cli.grammar import Renamed
 from api.cli.hosts.admission import admit_newcomers, read_known_hosts
 from api.cli.hosts.newcomer import Arrival, run_step
-from api.cli.hosts.peers import RETRY_S, RETRY_S_MAX, Peers, read_hosts
+from api.cli.hosts.peers import RETRY_S, RETRY_S_MAX, Peers
 from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret
 from api.cli.hosts.waiting_port import WaitingPort
@@ -41,6 +41,7 @@ from cluster.linux import require_linux
 from cluster.local.create import Shape
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
+from cluster.local.listed_hosts import pass_on_hosts, read_hosts
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import live_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
@@ -115,6 +116,7 @@ def host(
 
         read_declaration(apply_file)
     os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined
+    pass_on_hosts(hosts)
     take_public_access(dict(first_start))
     folder = directory_of(directory)
     first_start = start_as_owner(folder, first_start | {"secret": secret_file, "settings": settings}, serves=True)

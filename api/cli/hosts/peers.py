@@ -16,8 +16,8 @@ import trio
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
 from api.cli.hosts.protocol import GetNewcomer, Newcomer, Request, Response, Token
 from api.cli.hosts.shared_secret import read_secret, shared_token
-from cluster.errors import Refused, TrilithError
-from cluster.typed_files import read_text
+from cluster.errors import TrilithError
+from cluster.local.listed_hosts import read_hosts
 
 RETRY_S = 2.0
 """Pause between two surveys of the other hosts (chosen)."""
@@ -64,20 +64,6 @@ class Peers:
         """Serve this host's invitation port until `complete`. Raises OSError, Refused (TooManyAttempts)."""
         token, certificate, key = shared_token(read_secret(self.secret_file), self.own)
         await InvitationServer(token, make_context(certificate, key), respond).listen(complete)
-
-
-def read_hosts(hosts: str) -> list[str]:
-    """The names in the value of `--hosts`, or in the file that it names. Raises Refused (BadHosts)."""
-    text = hosts
-    if "/" in hosts:
-        try:
-            text = read_text(hosts)
-        except OSError as error:
-            raise Refused("BadHosts", f"{hosts} cannot be read: {error.strerror}") from None
-    names = text.replace(",", " ").split()
-    if not names or len(set(names)) != len(names):
-        raise Refused("BadHosts", f"--hosts {hosts!r} is not a list of different hosts, such as host-1,host-2,host-3")
-    return names
 
 
 def why_not_founder(own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]) -> str | None:

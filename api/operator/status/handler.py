@@ -178,9 +178,10 @@ class Status:
         return facts
 
     def is_settled(self) -> bool:
-        """Whether the periodic reading may be left out, because no subject times a problem. Measures the pressure."""
+        """Whether the periodic reading may be left out, because no subject times a problem, and this host has joined.
+        Measures the pressure."""
         self._nodes.workers.pressure = self._pressure.read()
-        return not self._is_timing
+        return not (self._is_timing or self._nodes.workers.joining)
 
     @property
     def has_caught_up(self) -> bool:
@@ -221,6 +222,7 @@ class Status:
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load, config)
         address = await hosts.own_address(config, memory)
+        await hosts.read_listed(memory)
         nodes.workers.joining = nodes.workers.joining and hosts.joining_address(config)
         await nodes.polls.poll_all()
         reported, statuses = await read_workers(nodes), await meta.status()

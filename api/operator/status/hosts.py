@@ -1,5 +1,6 @@
-"""The nodes of the status by host, and the hosts that are down."""
+"""The nodes of the status by host, and the hosts that are down or have not joined."""
 
+import os
 import time
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
@@ -9,13 +10,15 @@ import msgspec
 import trio
 
 from api.data.layout import name_order
+from api.host_sync.registration import own_gate
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.report import STARTING_S, Memory, OwnAddress, Report, Survey
 from cluster.config import Address, Config, TcpAddress
-from cluster.errors import UNDECODABLE
+from cluster.errors import UNDECODABLE, Refused
 from cluster.local.address import PENDING, likely_address, lost_address
 from cluster.local.hints import other_cluster, replace_host, status
 from cluster.local.hosts import pending_change
+from cluster.local.listed_hosts import LISTED_VARIABLE, read_hosts
 from cluster.local.restored import JOINING_FILE
 from cluster.volumes import Capacity
 
@@ -39,6 +42,14 @@ async def own_address(config: Config, memory: Memory) -> OwnAddress:
     return OwnAddress()
 
 
+async def read_listed(memory: Memory) -> None:
+    """Read the list of `trilith autojoin` again, because a file may grow. That command reports an unreadable file."""
+    if hosts := os.environ.get(LISTED_VARIABLE):
+        with trio.move_on_after(_LOOK_S), suppress(Refused):
+            names = await trio.to_thread.run_sync(read_hosts, hosts, abandon_on_cancel=True, limiter=memory.listing)
+            memory.listed_hosts = names
+
+
 def read(survey: Survey, report: Report) -> None:
     """Report each host that is down or joining. The other subjects leave out its nodes."""
     if (own := survey.address).lost:
@@ -46,6 +57,9 @@ def read(survey: Survey, report: Report) -> None:
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
     elif own.is_pending:
         report.add("degraded", PENDING)
+    for name in _not_joined(survey):
+        text = f"the host {name} is listed in --hosts, but has not joined. Start `trilith autojoin` there, whose output"
+        report.add("degraded", f"{text} says what it waits for, or take the host off the list", host=name, passing=True)
     foreign = {one.host for one in survey.facts.members if one.is_foreign}
     for host in survey.facts.hosts:
         is_joining = host.state != "up" and host.name in survey.workers.joining
@@ -69,6 +83,16 @@ def read(survey: Survey, report: Report) -> None:
                 since_ms=since_ms,
                 passing=host.name in survey.restarting,
             )
+
+
+def _not_joined(survey: Survey) -> list[str]:
+    """The listed hosts that were not removed, and have no node or have not finished their join."""
+    listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
+    if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may know its hosts by other names
+        return []
+    registry, joining = own_gate(survey.config).current(), survey.workers.joining
+    known = {*states, *registry.withdrawn_hosts, *(one.host for one in survey.facts.services)}
+    return [one for one in listed if (states.get(one, "up") == "up" if one in joining else one not in known)]
 
 
 def describe_down(host: HostFacts) -> str:

@@ -9,12 +9,12 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.hosts.exchange import InvitationServer, connected, make_context
-from api.cli.hosts.peers import read_hosts
 from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.main import main
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from cluster.local.listed_hosts import read_hosts
 from cluster.ports import INVITATION_PORT, require_reachable_name
 
 SECRET = b"0123456789abcdef0123456789abcdef"
