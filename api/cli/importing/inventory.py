@@ -59,7 +59,7 @@ class Inventory(Scratch):
 
     `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
     the source did not show. `hides_versions` means that the bucket may have versions that are not in the inventory.
-    `is_partial` means the same, except that a bucket counts as unversioned if the key may learn nothing about versions.
+    `is_partial` means the same, except that a bucket counts as unversioned if nothing shows that it has versions.
     `damaged` names the keys with versions that the source cannot read.
     """
 
@@ -74,6 +74,7 @@ class Inventory(Scratch):
         self._count = 0
         self._is_ordered = True
         self._has_ids = False
+        self._newest = ("", "")  # the date and the key of an object
         self._list = list_versions
         try:
             if only is None:
@@ -165,6 +166,9 @@ class Inventory(Scratch):
             if self._list is list_objects or not _is_answer(error):
                 raise
             self.notes.append(f"{self.bucket}: objects that only ListObjectsV2 shows: it fails with {error.code}")
+        if self.hides_versions and not self.is_partial and self._newest_has_id(client):
+            self.notes.append(f"{self.bucket}: versioning: objects at the source have version ids")
+            self.is_partial = True
         if self.versioned and has_pages and (not self._is_ordered or client.server.startswith("SeaweedFS")):
             self._list_each_key(client)
         if from_minio and not self.is_empty:
@@ -271,6 +275,13 @@ class Inventory(Scratch):
             raise Refused("NoSuchBucket", f"the source has no bucket {self.bucket!r}")
         return state
 
+    def _newest_has_id(self, client: S3Client) -> bool:
+        """Whether the last upload met versioning. HEAD shows that even to a key that may only read objects."""
+        with contextlib.suppress(Refused):  # the copy reports an object that cannot be read
+            shown = head(client, self.bucket, key) if (key := self._newest[1]) else None
+            return shown is not None and shown.version_id != NULL
+        return False
+
     def _add(self, versions: Iterable[Version], on_conflict: str) -> None:
         def rows() -> Iterator[tuple[str, str]]:
             last = ""
@@ -281,6 +292,8 @@ class Inventory(Scratch):
                 self._count += 1
                 self._is_ordered, last = self._is_ordered and last <= version.key, version.key
                 self._has_ids |= version.version_id != NULL
+                if not version.key.endswith("/"):  # MinIO gives a folder no id
+                    self._newest = max(self._newest, (version.modified, version.key))
                 yield version.key, _line(version)
 
         with self._using() as database:

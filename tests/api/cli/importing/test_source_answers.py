@@ -187,6 +187,18 @@ def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch)
 
 
 @with_cluster
+def test_an_import_is_incomplete_if_only_the_id_of_an_object_shows_that_there_are_versions(here):
+    def instead(asked):
+        if asked.method == "HEAD" and asked.key == "a":
+            return 200, b"1", {"ETag": f'"{md5(b"1")}"', "x-amz-version-id": "second"}
+        return refusal(403, "AccessDenied") if {"versions", "versioning"} & asked.query.keys() else None
+
+    with odd_source({"a": stored(b"1")}, instead=instead) as source:
+        assert "have version ids" in "\n".join(imported(source, here, exit_code=8)["not_copied"])
+        assert bodies(here) == {"a": b"1"}
+
+
+@with_cluster
 @pytest.mark.exhaustive
 def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here, monkeypatch):
     def instead(asked):
