@@ -9,6 +9,7 @@ import faulthandler
 import fcntl
 import posix
 import resource
+import select
 import shutil
 import signal
 import sys
@@ -23,12 +24,15 @@ from chaos.sim.machine import files, sockets, threads
 CPU_S_MAX, REAL_S_MAX = 300, 7200
 """A seed that takes longer is in an endless loop, or in a call that really blocks."""
 
-_flock = fcntl.flock
+_flock, _poll, _set_handler = fcntl.flock, select.poll, signal.signal
 
 
 def main() -> None:
     requests = sys.stdin
     faulthandler.enable()
+    for number in (signal.SIGTERM, signal.SIGHUP):  # so that the folder of a seed is removed
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
     threads.install()
     files.install()
     sockets.install()
@@ -46,13 +50,31 @@ def main() -> None:
     for line in requests:
         request = msgspec.json.decode(line, type=Request)
         with _folder_of(request.seed) as folder:
+            ended, running = posix.pipe()
             if (child := posix.fork()) == 0:
                 _limit_process()
                 run_and_exit(request, folder)
-            code = posix.waitstatus_to_exitcode(posix.waitpid(child, 0)[1])
+            posix.close(running)
+            code = _wait_for(child, ended)
         if code:
             Result(request.seed, broken=f"crash: the simulator ended with code {code}").print()
     posix._exit(0)  # freeing all modules would take half a second
+
+
+def _wait_for(child: int, ended: int) -> int:
+    """The exit code of a seed, whose end closes the pipe `ended`. Kills the seed and raises KeyboardInterrupt at a
+    signal, and if nobody reads the results any more."""
+    poll = _poll()
+    for descriptor in (ended, 1):
+        poll.register(descriptor, 0)
+    try:
+        if ended not in dict(poll.poll()):
+            raise KeyboardInterrupt
+    finally:
+        posix.close(ended)
+        posix.kill(child, signal.SIGKILL)  # it changes no exit code
+        status = posix.waitpid(child, 0)[1]
+    return posix.waitstatus_to_exitcode(status)
 
 
 @contextmanager
@@ -80,6 +102,9 @@ def _folder_of(seed: int) -> Iterator[Path]:
 
 
 def _limit_process() -> None:
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent ends a seed early
+        _set_handler(number, signal.SIG_IGN)
+    ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)  # PR_SET_PDEATHSIG
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     faulthandler.register(signal.SIGXCPU)
     faulthandler.dump_traceback_later(REAL_S_MAX, exit=True)

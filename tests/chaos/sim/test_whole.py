@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ from chaos.__main__ import main
 from chaos.sim import line_coverage
 from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS, Request, simulate
 from tests.parts import SIM_SEED
+from tests.polling import block_until
 
 
 @pytest.mark.slow
@@ -76,6 +78,19 @@ def test_a_seed_without_a_fault_says_so(seconds):
     words = ["whole", "--seed=1003", f"--seconds={seconds}", f"--with={ONE_FOLDER}", "--with=wrong-clock"]
     result = CliRunner().invoke(main, words)
     assert (result.exit_code, "seed 1003 had no fault" in result.stderr) == (0, seconds == 0)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("send", [os.kill, os.killpg])
+def test_a_terminated_run_ends_its_seed_and_removes_its_folder(send):
+    seed = 3 * (10**9 + os.getpid())
+    folder = Path(f"/dev/shm/trilith-seed-{seed}")
+    command = [sys.executable, "-m", "chaos", "whole", f"--seed={seed}", "--seconds=100000"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, start_new_session=True) as run:
+        block_until((folder / "host-1").exists, timeout_s=120)
+        send(run.pid, signal.SIGTERM)
+        assert run.communicate(timeout=60)[1] == b""  # each process of the run holds this pipe
+    assert not folder.exists()
 
 
 def test_seeds_make_each_choice_in_each_of_its_layouts():
