@@ -69,15 +69,6 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def running_time(seconds: float, step_s: float = 0.5) -> Iterator[float]:
-    """Short waits that add up to a time limit. A frozen process, as in a paused container, loses only one of them.
-
-    A single wait would end as soon as the process runs again, before those that were frozen with it can react."""
-    while seconds > 0:
-        yield min(seconds, step_s)
-        seconds -= step_s
-
-
 def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
     """A `preexec_fn` that ends the child when this thread ends. The function it calls is looked up before the fork."""
     prctl = libc.prctl

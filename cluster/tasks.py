@@ -1,7 +1,7 @@
 """Work beside the calling task: in other tasks, or in a thread."""
 
 import contextvars
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -42,6 +42,22 @@ async def open_calls() -> AsyncIterator[trio.Nursery]:
 def first_error(error: BaseException) -> BaseException:
     """The first exception in nested groups."""
     return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+def running_time(seconds: float, step_s: float = 0.5) -> Iterator[float]:
+    """Short waits that add up to a time limit. A frozen process, as in a paused container, loses only one of them.
+
+    A single wait would end as soon as the process runs again, before those that were frozen with it can react."""
+    while seconds > 0:
+        yield min(seconds, step_s)
+        seconds -= step_s
+
+
+async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
+    """Cancel a scope after so much `running_time`."""
+    for wait_s in running_time(seconds):
+        await trio.sleep(wait_s)
+    scope.cancel()
 
 
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:

@@ -32,9 +32,8 @@ from cluster.local.supervisor import role_command
 from cluster.log import get_logger
 from cluster.machine import is_memory_used_up
 from cluster.memory import memory_budget
-from cluster.process import running_time
 from cluster.rpc.streams import Connection
-from cluster.tasks import open_tasks
+from cluster.tasks import cancel_after, open_tasks
 
 PAUSE_S = 10.0
 """No process starts for this long after one has failed. Each further failure in a row adds as much (chosen)."""
@@ -253,9 +252,7 @@ class Pool(trio.abc.AsyncResource):
 
     async def _limit_stop(self, extra: _Extra) -> None:
         await extra.stopping.wait()
-        for wait_s in running_time(_STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0):
-            await trio.sleep(wait_s)
-        extra.scope.cancel()
+        await cancel_after(extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0)
 
     async def _follow_reports(self, extra: _Extra, link: Connection) -> None:
         given = self.config, self.node, self.credentials, self.cluster_key

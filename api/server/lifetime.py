@@ -10,7 +10,8 @@ import trio
 
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
-from cluster.process import keep_freed_memory, running_time
+from cluster.process import keep_freed_memory
+from cluster.tasks import running_time
 
 _log = get_logger("api")
 

@@ -26,6 +26,7 @@ from api.server.sockets import BACKLOG, Listener
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.rpc.streams import tcp_connection
+from cluster.tasks import cancel_after
 
 _ACCEPTS_MAX = 64
 """Connections accepted before other tasks run again (chosen). With one at a time, the last of 64 connections to a busy
@@ -102,16 +103,18 @@ async def serve(
     async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
         await accept(await opened())
 
-    async with trio.open_nursery() as requests:
-        async with trio.open_nursery() as accepting:
-            for listener in listeners:
-                accepting.start_soon(accept, listener)
-            if open_later is not None:
-                accepting.start_soon(accept_later, open_later)
-            accepting.start_soon(connections.watch)
-            task_status.started()
-            await stopping.wait()
-            accepting.cancel_scope.cancel()
-        await context.terminated.set()
-        connections.close_idle(graceful_s)
-        requests.cancel_scope.deadline = trio.current_time() + graceful_s
+    async with trio.open_nursery() as timing:
+        async with trio.open_nursery() as requests:
+            async with trio.open_nursery() as accepting:
+                for listener in listeners:
+                    accepting.start_soon(accept, listener)
+                if open_later is not None:
+                    accepting.start_soon(accept_later, open_later)
+                accepting.start_soon(connections.watch)
+                task_status.started()
+                await stopping.wait()
+                accepting.cancel_scope.cancel()
+            await context.terminated.set()
+            connections.close_idle(graceful_s)
+            timing.start_soon(cancel_after, requests.cancel_scope, graceful_s)
+        timing.cancel_scope.cancel()

@@ -7,7 +7,8 @@ import subprocess
 import trio
 
 from cluster.exit_codes import RoleExit
-from cluster.process import OtherProcess, open_pidfd, running_time
+from cluster.process import OtherProcess, open_pidfd
+from cluster.tasks import running_time
 
 _END_POLL_S = 0.01  # polling interval for a process that was told to end
 _POLL_S = 0.5  # polling interval when no pidfd can be opened

@@ -63,10 +63,10 @@ from cluster.process import (
     find_process,
     read_pid,
     remove_pid,
-    running_time,
     start_time,
     write_pid,
 )
+from cluster.tasks import running_time
 from cluster.twin_files import FORMAT_NAME, twins
 from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - exported

@@ -55,6 +55,26 @@ def test_a_pause_of_the_whole_host_does_not_use_up_the_time_of_its_stop(layout):
     assert WORLD.now > began + 30
 
 
+def test_a_pause_does_not_use_up_the_time_of_an_open_request():
+    (site := Site()).start()
+    server, client = site.servers[0], HTTPConnection(site.servers[0].host.address, 9000)
+    link = site.run("share", "files/k", "--put").split()[0]
+    client.putrequest("PUT", link[link.index("/files") :], skip_host=True)
+    client.putheader("Host", link.split("/")[2])
+    client.putheader("Content-Length", "2")
+    client.endheaders(b"1")
+    time.sleep(0.5)
+    roles = begin_stop(server)
+    time.sleep(0.5)
+    for number in (signal.SIGSTOP, signal.SIGCONT):
+        for one in server.processes():
+            WORLD.send_signal(one, number)
+        time.sleep(12 if number == signal.SIGSTOP else 0.1)
+    client.send(b"2")
+    assert client.getresponse().status == 200
+    assert exit_codes(roles) == {}
+
+
 def test_a_pause_kills_no_extra_process_that_is_stopping():
     (site := Site()).start()
     time.thread_time, server = time.monotonic, site.servers[0]
