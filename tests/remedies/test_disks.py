@@ -12,6 +12,7 @@ import pytest
 from api.cli.local.folders import folder
 from api.operator.status import garbage, report
 from api.steward.repair.repair import Repair
+from chaos.sim.machine import programs
 from chaos.sim.machine.drives import TOTAL_BYTES
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
@@ -196,6 +197,28 @@ def test_an_idle_disk_with_a_trash_is_soon_shown_as_full():
     time.sleep(70 - WORLD.now % 60)  # soon after a regular upkeep
     drive.free_bytes = 0
     wait(lambda: "chunk-4 is full" in str(site.status()["reasons"]), timeout_s=8)
+
+
+@pytest.mark.simulated
+def test_a_server_on_small_drives_is_never_ready_and_keeps_the_date_of_that_finding():
+    def dates():
+        return {one["seen"] for one in site.status()["findings"] if "the member needs" in one["text"]}
+
+    said = []
+    programs.on_line.append(said.append)
+    (site := Site()).begin(drives=4)
+    for drive in site.servers[0].drives:
+        drive.free_bytes = 1200 * MIB
+    while not any(line.startswith("Trilith ") for line in said):
+        assert site.status().get("state", "unavailable") == "unavailable"
+        time.sleep(0.05)
+    assert "Trilith serves, but something is missing:" in said
+    assert "Trilith is ready." not in said
+    before = dates()
+    for drive in site.servers[0].drives:
+        drive.free_bytes = 600 * MIB
+    time.sleep(3)
+    assert dates() == before != set()
 
 
 @pytest.mark.simulated

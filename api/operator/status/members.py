@@ -65,7 +65,7 @@ def read(survey: Survey, report: Report) -> None:
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
     elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}")
-    elif any(one.refusal for one in survey.members if one.name == facts.leader):
+    elif _lacks_room(survey):
         who = "the member has no" if len(facts.members) == 1 else "too few members have"
         report.add("unavailable", f"{who} room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}
@@ -88,6 +88,13 @@ def read(survey: Survey, report: Report) -> None:
     report.measure(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")
     roles = [(one.name, one.role) for one in facts.members]
     report.measure_states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
+
+
+def _lacks_room(survey: Survey) -> bool:
+    """A leader that has just been elected has yet to find out, so the members' own reports count too."""
+    full = [bool(one.refusal) and not one.drive_fault for one in survey.facts.members if not one.joining]
+    is_refused = any(one.refusal for one in survey.members if one.name == survey.facts.leader)
+    return is_refused or 2 * sum(full) >= len(full)
 
 
 def _report_member(survey: Survey, member: MemberFacts, report: Report, *, differs: bool, is_learner: bool) -> None:

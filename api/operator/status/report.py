@@ -37,7 +37,7 @@ STARTING_S = 120.0
 NAMES_MAX = 5
 """Names in one sentence."""
 
-_NUMBER = re.compile(r"(?<!\S)[\d,]+(?!\S)")
+_NUMBER = re.compile(r"(?<!\S)[\d,]+(\.\d+)?( ([KMGTP]i)?B)?(?!\S)")
 
 type Table = tuple[tuple[str, ...], Iterable[Row[Any]], list[tuple[tuple[str, ...], Any]]]
 """The names of labels, some metrics, and the items to measure with the values of their labels."""
