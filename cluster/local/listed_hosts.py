@@ -1,6 +1,7 @@
 """The list of hosts of `trilith autojoin`. The status compares it with the hosts that the cluster has."""
 
 import os
+import re
 
 from cluster.errors import Refused
 from cluster.typed_files import read_text
@@ -17,7 +18,7 @@ def read_hosts(hosts: str) -> list[str]:
             text = read_text(hosts)
         except OSError as error:
             raise Refused("BadHosts", f"{hosts} cannot be read: {error.strerror}") from None
-    names = text.replace(",", " ").split()
+    names = re.sub("#.*", "", text).replace(",", " ").split()
     if not names or len(set(names)) != len(names):
         raise Refused("BadHosts", f"--hosts {hosts!r} is not a list of different hosts, such as host-1,host-2,host-3")
     return names

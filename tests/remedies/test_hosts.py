@@ -211,7 +211,8 @@ def test_a_host_that_is_added_to_the_list_is_a_problem_until_it_joins_but_not_on
     assert (finding["severity"], finding["host"], finding["command"]) == ("degraded", names[3], "")
     site.file("hosts", "")
     assert site.status()["state"] == "degraded"
-    site.file("hosts", " ".join(names))
+    wait(lambda: "lets no other host join" in str(site.status()["reasons"]), timeout_s=20)
+    site.file("hosts", "# our hosts\r\n" + "".join(f"{name}  # in the rack\r\n" for name in names))
     new, first = site.new_server(), site.servers[0]
     new.command = [str(word).replace(first.host.name, new.host.name) for word in first.command]
     site.launch(new)

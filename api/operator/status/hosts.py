@@ -43,11 +43,14 @@ async def own_address(config: Config, memory: Memory) -> OwnAddress:
 
 
 async def read_listed(memory: Memory) -> None:
-    """Read the list of `trilith autojoin` again, because a file may grow. That command reports an unreadable file."""
+    """Read the list of autojoin again, because a file may grow."""
     if hosts := os.environ.get(LISTED_VARIABLE):
-        with trio.move_on_after(_LOOK_S), suppress(Refused):
-            names = await trio.to_thread.run_sync(read_hosts, hosts, abandon_on_cancel=True, limiter=memory.listing)
-            memory.listed_hosts = names
+        try:
+            with trio.move_on_after(_LOOK_S):
+                names = await trio.to_thread.run_sync(read_hosts, hosts, abandon_on_cancel=True, limiter=memory.listing)
+                memory.listed_hosts, memory.listing_error = names, ""
+        except Refused as error:
+            memory.listing_error = error.message
 
 
 def read(survey: Survey, report: Report) -> None:
@@ -57,17 +60,14 @@ def read(survey: Survey, report: Report) -> None:
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
     elif own.is_pending:
         report.add("degraded", PENDING)
-    for name in _not_joined(survey):
-        text = f"the host {name} is listed in --hosts, but has not joined. Start `trilith autojoin` there, whose output"
-        report.add("degraded", f"{text} says what it waits for, or take the host off the list", host=name, passing=True)
+    _report_listed(survey, report)
     foreign = {one.host for one in survey.facts.members if one.is_foreign}
     for host in survey.facts.hosts:
         is_joining = host.state != "up" and host.name in survey.workers.joining
         if is_joining or host.state == "down":
             survey.covered.update(host.members, host.disks, host.services)
         if is_joining:
-            text = f"the host {host.name} is joining; if the command that joins it has ended, run it again"
-            report.add("degraded", text, host=host.name, passing=True)
+            _report_joining(host.name, report)
             host.remedy = ""
         elif host.name in foreign:
             report.add("degraded", other_cluster(host.name), host=host.name)
@@ -85,14 +85,28 @@ def read(survey: Survey, report: Report) -> None:
             )
 
 
-def _not_joined(survey: Survey) -> list[str]:
-    """The listed hosts that were not removed, and have no node or have not finished their join."""
+def _report_joining(host: str, report: Report) -> None:
+    text = f"the host {host} is joining; if the command that joins it has ended, run it again"
+    report.add("degraded", text, host=host, passing=True)
+
+
+def _report_listed(survey: Survey, report: Report) -> None:
+    """Report the hosts of autojoin that were not removed, and have no node or an unfinished join."""
+    if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):  # it may be being written
+        report.add("degraded", f"this host lets no other host join: {error}")
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
     if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may know its hosts by other names
-        return []
-    registry, joining = own_gate(survey.config).current(), survey.workers.joining
-    known = {*states, *registry.withdrawn_hosts, *(one.host for one in survey.facts.services)}
-    return [one for one in listed if (states.get(one, "up") == "up" if one in joining else one not in known)]
+        return
+    removed = own_gate(survey.config).current().withdrawn_hosts
+    known = {*states, *removed, *(one.host for one in survey.facts.services)}
+    for name in listed:
+        if name in survey.workers.joining:
+            if states.get(name, "up") == "up":  # `read` reports the others
+                _report_joining(name, report)
+        elif name not in known:
+            start = "Start autojoin there, whose output says what it waits for"
+            text = f"the host {name} has not joined. {start}, or take it out of --hosts on the host that reports this"
+            report.add("degraded", text, host=name, passing=True)
 
 
 def describe_down(host: HostFacts) -> str:

@@ -70,7 +70,8 @@ class Memory:
     disk_drives: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
-    listed_hosts: list[str] = field(default_factory=list)  # of `trilith autojoin`, when the list was last readable
+    listed_hosts: list[str] = field(default_factory=list)  # of autojoin, when the list was last readable
+    listing_error: str = ""
     listing: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for that list
     looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for the own address
     probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)  # for the folder of each chunk daemon
