@@ -1,6 +1,7 @@
 """The stop of a host ends each role in order, unless that role hangs."""
 
 import signal
+import threading
 import time
 from http.client import HTTPConnection
 from itertools import cycle, islice
@@ -8,11 +9,14 @@ from itertools import cycle, islice
 import pytest
 import trio
 
+from api.cli.local.folders.care import Care
+from api.cli.minio_server import command
 from api.data.writer import Writer
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of
 from cluster.exit_codes import RoleExit
+from tests.polling import until
 from tests.remedies.site import Site, wait
 
 pytestmark = pytest.mark.simulated
@@ -89,6 +93,32 @@ def test_a_pause_kills_no_extra_process_that_is_stopping():
     began = WORLD.now
     assert exit_codes(begin_stop(server)) == {}
     assert WORLD.now > began + 30
+
+
+def test_a_stop_wins_over_a_restart_that_becomes_due_at_that_moment():
+    async def ask_for_a_restart(_care):
+        await until(is_due.is_set)
+        WORLD.send_signal(WORLD.process, signal.SIGTERM)
+        await trio.to_thread.run_sync(time.sleep, 0.01)
+
+    Care.run, is_due = ask_for_a_restart, threading.Event()
+    (site := Site()).start()
+    supervisor = site.process("server")
+    is_due.set()
+    assert WORLD.join(supervisor, 30) is not None
+
+
+@pytest.mark.parametrize("names", ["SIGUSR2", "SIGUSR2-SIGTERM", "SIGTERM-SIGUSR2"])
+def test_a_stop_wins_over_a_restart_that_a_client_has_asked_for(names):
+    executed = []
+    command.execute_again = lambda: executed.append(True)
+    (site := Site()).start()
+    supervisor = site.process("server")
+    for name in names.split("-"):
+        WORLD.send_signal(supervisor, signal.Signals[name])
+        time.sleep(0.001)
+    assert WORLD.join(supervisor, 30) == 0
+    assert bool(executed) == ("SIGTERM" not in names)
 
 
 @pytest.mark.parametrize("others", ["off", "stopped"])

@@ -10,7 +10,7 @@ import shlex
 import signal
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import trio
 from msgspec.structs import replace
@@ -110,6 +110,11 @@ class _HostAddress:
         return text if trio.current_time() < self._patient_until else Missing(True, found.nodes if found else {}, text)
 
 
+type Next = Literal["stop", "restart", "execute"]
+"""What follows the end of a host's nodes. They restart with another address or from a work folder. A server executes
+its command anew at SIGUSR2 (`api.minio_admin.service`)."""
+
+
 async def run(
     supervisor: Supervisor,
     whole: Config,
@@ -117,16 +122,14 @@ async def run(
     folders: FolderSet,
     change: AddressChange | None,
     steps: Sequence[Step],
-) -> bool:
-    """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. Returns True
-    if they have ended to start with another address or from a work folder. Raises Unavailable (StartFailed,
-    CannotServe)."""
+) -> Next:
+    """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. These signals
+    win over each reason for a restart, in whichever order they come. Raises Unavailable (StartFailed, CannotServe)."""
     own, again = _HostAddress(whole, change), False
-    ending = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    wanted = [number for number in ending if signal.getsignal(number) is not signal.SIG_IGN]
+    received: set[int] = set()
     failure: TrilithError | None = None
     must_move = False
-    with trio.open_signal_receiver(*wanted) as signals:
+    with trio.open_signal_receiver(*_signals(is_server=folders.is_server and not config.is_taking_over)) as signals:
         async with _own_log(config), trio.open_nursery() as draining, supervisor.running():
             async with trio.open_nursery() as nursery:
 
@@ -155,22 +158,20 @@ async def run(
 
                 for task in (announce, restart, care, own.publish):
                     nursery.start_soon(task)
-                async for _ in signals:
-                    again = False
-                    break
+                received.add(await anext(signals))
                 nursery.cancel_scope.cancel()
             with contextlib.suppress(OSError):  # the drive has failed
                 (folders.base / ENDPOINTS_FILE).unlink()
             reason = "with the sockets off the drive" if must_move else "with the address"
+            again = again and not received
             if not config.is_taking_over:
                 say(f"restarting {reason}" if again else "stopping")
             if not again:
                 notify("STOPPING=1")
 
             async def drain() -> None:
-                nonlocal again
                 async for number in signals:
-                    again = False
+                    received.add(number)
                     say(f"{signal.Signals(number).name}: still stopping")
 
             draining.start_soon(drain)
@@ -178,7 +179,14 @@ async def run(
             draining.cancel_scope.cancel()
     if failure is not None:
         raise failure
-    return again
+    if received:
+        return "execute" if received == {signal.SIGUSR2} else "stop"
+    return "restart" if again else "stop"
+
+
+def _signals(*, is_server: bool) -> list[signal.Signals]:
+    ending = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    return [one for one in ending if signal.getsignal(one) is not signal.SIG_IGN] + [signal.SIGUSR2] * is_server
 
 
 @contextlib.asynccontextmanager

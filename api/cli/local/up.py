@@ -224,11 +224,11 @@ def run_in_foreground(folder: Path, shape: dict[str, Any], steps: Sequence[foreg
 
 
 @restarting_if_replaced()
-def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> None:
+def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step]) -> foreground.Next:
     """As `run_in_foreground`, on folders that are open."""
     is_first = True
     try:
-        while _run_host(folders, shape, steps, forks=is_first):
+        while (then := _run_host(folders, shape, steps, forks=is_first)) == "restart":
             is_first, shape = False, shape | {"root_key_file": None}  # that file may be gone
             folders.refresh()
             if not is_work_folder(folders.base) and not folders.can_run_in_place():
@@ -240,6 +240,7 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
             _stop_requested_work(folders.base)
     say("stopped")
+    return then
 
 
 def _stop_requested_work(folder: Path) -> None:
@@ -264,8 +265,10 @@ def _check_folder(folder: Path) -> None:
         refuse_unchecked_takeover(config)
 
 
-def _run_host(folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool) -> bool:
-    """Run the processes of this host. Returns whether they are to start again."""
+def _run_host(
+    folders: FolderSet, shape: dict[str, Any], steps: Sequence[foreground.Step], *, forks: bool
+) -> foreground.Next:
+    """Run the processes of this host."""
     folder = folders.base
     if change := pending_change(stored := load(folder / FILE_NAME)):
         apply_change(stored, change)

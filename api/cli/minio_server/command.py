@@ -6,8 +6,7 @@ Each folder has one disk, the configuration and the keys. At the creation, the f
 import os
 import signal
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -136,7 +135,8 @@ def server(
     create_on = partial(_create, first, **_coding(parity, len(paths), shape["copies"]))
     if for_takeover is not None:
         _take_over(given, paths, for_takeover, shape | listeners, certificate, create_on)
-    with _restarting_on_request(environment), FolderSet(paths, is_server=True, check=check_usable) as folders:
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # it asks for a restart, which only running nodes need
+    with FolderSet(paths, is_server=True, check=check_usable) as folders:
         folders.open(partial(create_on, folders))
         config = load(folders.base / FILE_NAME)
         refuse_less_parity(min(parity, len(paths) // 2), config.copies, config.coded)
@@ -153,7 +153,11 @@ def server(
         steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
         steps += [partial(apply_at_start, apply_file)] if apply_file else []
         hand_over(variables)
-        run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
+        then = run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
+    if then == "execute":
+        os.environ.clear()
+        os.environ.update(environment)
+        execute_again()
 
 
 def _server_file(option: str | None, variables: Variables) -> ServerFile:
@@ -205,23 +209,6 @@ def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
     at most 16 drives, and at most half of them have parity."""
     width = min(folders, 16)
     return {"coded": f"{width - parity}+{parity}"} if 2 < parity <= width // 2 and not copies else {}
-
-
-@contextmanager
-def _restarting_on_request(environment: dict[str, str]) -> Iterator[None]:
-    """SIGUSR2 stops the host, and executes this command anew (`api.minio_admin.service`)."""
-    requests = []
-
-    def note(number: int, _frame: object) -> None:
-        requests.append(number)
-        signal.raise_signal(signal.SIGTERM)
-
-    signal.signal(signal.SIGUSR2, note)
-    yield
-    if requests:
-        os.environ.clear()
-        os.environ.update(environment)
-        execute_again()
 
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 import errno
 import math
+import signal
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -89,16 +90,27 @@ def _end_of(file: Any) -> End:
 
 @contextmanager
 def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
+    """As in trio, a signal that nobody has taken goes to the former handler."""
     sender, receiver = trio.open_memory_channel[int](math.inf)
     process, token = WORLD.process, trio.lowlevel.current_trio_token()
-    before = dict(process.handlers)
-    process.handlers |= dict.fromkeys(numbers, lambda number: token.run_sync_soon(sender.send_nowait, number))
+    before, is_open = dict(process.handlers), True
+
+    def deliver(number: int) -> None:
+        if is_open:
+            sender.send_nowait(number)
+        elif number != signal.SIGURG:  # by default it is ignored
+            WORLD.send_signal(process, number)
+
+    process.handlers |= dict.fromkeys(numbers, lambda number: token.run_sync_soon(deliver, number))
     try:
         yield receiver
     finally:
         for number in numbers:
             process.handlers.pop(number, None)
         process.handlers |= {number: before[number] for number in numbers if number in before}
+        is_open = False
+        for _ in range(receiver.statistics().current_buffer_used):
+            deliver(receiver.receive_nowait())
 
 
 def install() -> None:
