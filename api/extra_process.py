@@ -35,6 +35,7 @@ from cluster.outside_proxy import set_proxy
 from cluster.process import release_memory
 from cluster.rpc.catch_up import catch_up
 from cluster.rpc.streams import Connection
+from cluster.tasks import move_on_after_running
 
 _START_S = 30.0
 """A process that has not reached the metadata by then ends (chosen)."""
@@ -132,7 +133,7 @@ class _Extra:
             port = apps.object, [self._channel], apps.connections, apps.ids
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
             await apps.writer.finish()
-            with trio.move_on_after(1), suppress(TrilithError):
+            with move_on_after_running(1), suppress(TrilithError):
                 await self._read_metrics()  # hands over the last counts
                 await apps.key_uses.report()
             services.cancel_scope.cancel()
@@ -168,7 +169,7 @@ class _Extra:
     async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
         """Report at once, and return the metrics of the whole node."""
         (asked := self._asked).due.set()
-        with trio.move_on_after(TIMEOUT_S):
+        with move_on_after_running(TIMEOUT_S):
             await asked.answered.wait()
         return {self._apps.process.name: asked.metrics}
 

@@ -31,6 +31,7 @@ from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from cluster.memory import memory_budget
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
+from cluster.tasks import move_on_after_running
 
 DRAIN_SHARE = 0.3
 """The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
@@ -67,7 +68,7 @@ class Transfers:
 
     async def drain(self) -> None:
         """Refuse new transfers and wait a limited time for running ones."""
-        with trio.move_on_after(self._config.timings.shutdown_s * DRAIN_SHARE):
+        with move_on_after_running(self._config.timings.shutdown_s * DRAIN_SHARE):
             await self.wait_ended()
 
     async def wait_ended(self) -> None:

@@ -8,6 +8,7 @@ import trio
 
 from cluster.config import Config
 from cluster.disk import write_file
+from cluster.tasks import move_on_after_running
 from cluster.twin_files import has_format
 
 SHORT_NAME = "short"
@@ -15,7 +16,7 @@ SHORT_NAME = "short"
 
 async def flag_disks(config: Config, wait_s: float) -> None:
     """Create the flag on each disk of this host that takes it in time."""
-    with trio.move_on_after(wait_s):
+    with move_on_after_running(wait_s):
         async with trio.open_nursery() as nursery:
             for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):
                 nursery.start_soon(partial(trio.to_thread.run_sync, _flag, folder, abandon_on_cancel=True))

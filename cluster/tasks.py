@@ -2,12 +2,14 @@
 
 import contextvars
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 
 import trio
 
 from cluster.errors import TrilithError
+
+_STEP_S = 0.5
 
 
 @asynccontextmanager
@@ -44,7 +46,7 @@ def first_error(error: BaseException) -> BaseException:
     return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
-def running_time(seconds: float, step_s: float = 0.5) -> Iterator[float]:
+def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
     """Short waits that add up to a time limit. A frozen process, as in a paused container, loses only one of them.
 
     A single wait would end as soon as the process runs again, before those that were frozen with it can react."""
@@ -55,9 +57,26 @@ def running_time(seconds: float, step_s: float = 0.5) -> Iterator[float]:
 
 async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
     """Cancel a scope after so much `running_time`."""
-    for wait_s in running_time(seconds):
+    for wait_s in running_time(seconds, min(_STEP_S, seconds / 5)):
         await trio.sleep(wait_s)
     scope.cancel()
+
+
+@contextmanager
+def move_on_after_running(seconds: float, *, shield: bool = False) -> Iterator[trio.CancelScope]:
+    """As `trio.move_on_after`, but in `running_time`. It is for the steps of a stop, which get no second attempt."""
+    scope, timing = trio.CancelScope(shield=shield), trio.CancelScope()
+
+    async def count() -> None:
+        with timing:
+            await cancel_after(scope, seconds)
+
+    trio.lowlevel.spawn_system_task(count)  # a nursery would put the block's errors into a group
+    try:
+        with scope:
+            yield scope
+    finally:
+        timing.cancel()
 
 
 async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:

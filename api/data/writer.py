@@ -33,6 +33,7 @@ from cluster.limits import CHUNK_BYTES
 from cluster.machine import whole_cores
 from cluster.memory import memory_budget
 from cluster.process import CRASHED_VARIABLE
+from cluster.tasks import move_on_after_running
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
@@ -160,7 +161,7 @@ class Writer:
     async def finish(self) -> None:
         """Report late and missing replicas. Call it after the last upload, while the nodes are connected."""
         wait_s = _FINISH_SHARE * self._config.timings.shutdown_s
-        with trio.move_on_after(wait_s):
+        with move_on_after_running(wait_s):
             await self._short.wait_sent()
         await self._late_acks.finish(wait_s)
         await self._short.finish(wait_s)

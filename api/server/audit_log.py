@@ -31,6 +31,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.linux import fcntl
 from cluster.log import get_logger
+from cluster.tasks import move_on_after_running
 from cluster.text import plural, printable_json
 
 FILE_BYTES_MAX = 64 * MIB
@@ -200,7 +201,7 @@ class _Destination:
                 await trio.sleep(pause_s or BATCH_S)
                 pause_s = await self._flush()
         finally:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + 1):
+            with move_on_after_running(1, shield=True):
                 await self._flush()
             if left := len(self._taken) + len(self._queue):
                 _log.warning("audit_log_failed", destination=self._name, reason=f"{left} lines are lost at the stop")

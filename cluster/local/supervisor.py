@@ -66,7 +66,7 @@ from cluster.process import (
     start_time,
     write_pid,
 )
-from cluster.tasks import running_time
+from cluster.tasks import move_on_after_running
 from cluster.twin_files import FORMAT_NAME, twins
 from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - exported
@@ -576,13 +576,12 @@ class Supervisor:
         if process is None or process.returncode is not None:
             return
         process.terminate()
-        for wait_s in running_time(self._config.timings.shutdown_s):
-            with trio.move_on_after(wait_s):
-                await wait_for_exit(process)
-                return
+        with move_on_after_running(self._config.timings.shutdown_s):
+            await wait_for_exit(process)
+            return
         self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
-        with trio.move_on_after(_KILLED_S):
+        with move_on_after_running(_KILLED_S):
             await wait_for_exit(process)
 
     def abandon_stuck(self) -> None:

@@ -28,6 +28,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.setup import pack_setup, setup_stamp
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
+from cluster.tasks import move_on_after_running
 from cluster.work_folder import COPY_FILE
 from metaraft.journal.journal import Journal
 from metaraft.mirror.database_copy import copy_database
@@ -204,7 +205,7 @@ class MirrorKeeper:
 
     async def complete(self) -> None:
         """Write all that is committed, for a clean stop. A first base gets time to finish."""
-        with trio.move_on_after(STOP_S):
+        with move_on_after_running(STOP_S):
             await self._read_settings()
             self._decide()
             self._is_stopping = True

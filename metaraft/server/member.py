@@ -29,7 +29,7 @@ from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Peer, Reply, Request, Responses, Service
-from cluster.tasks import in_thread
+from cluster.tasks import in_thread, move_on_after_running
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
 from metaraft.backup.backup_stream import Backups
@@ -311,7 +311,7 @@ class Member:
     async def drain(self, seconds: float) -> None:
         """Accept no more commands, wait `seconds` at most for the pending ones, and complete the mirror."""
         self._draining = True
-        with trio.move_on_after(seconds):
+        with move_on_after_running(seconds):
             await self.ready_loop.wait_answered()
         await self.mirror.complete()
 

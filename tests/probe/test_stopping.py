@@ -11,11 +11,15 @@ import trio
 
 from api.cli.local.folders.care import Care
 from api.cli.minio_server import command
+from api.data.late_acks import ShortReports
 from api.data.writer import Writer
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of
+from chunkd.transfers import Transfers
 from cluster.exit_codes import RoleExit
+from metaraft.mirror.writer import Writer as MirrorWriter
+from metaraft.server.ready_loop import ReadyLoop
 from tests.polling import until
 from tests.remedies.site import Site, wait
 
@@ -29,24 +33,34 @@ def begin_stop(server):
     return [one for one in server.processes() if "--node" in one.name]
 
 
+def freeze(server):
+    """Freeze all processes of a server for longer than `shutdown_s`."""
+    for one in (paused := server.processes()):
+        WORLD.send_signal(one, signal.SIGSTOP)
+    WORLD.after(40, lambda: [WORLD.send_signal(one, signal.SIGCONT) for one in paused])
+    WORLD.sleep(0.01)
+
+
 def exit_codes(roles):
     return {name_of(one): code for one in roles if (code := WORLD.join(one, 60)) != RoleExit.DONE}
 
 
-def pause_in_stop(server, api):
-    """Freeze all processes of a server for longer than `shutdown_s`, when an API process has nearly stopped."""
-    finish = Writer.finish
+def pause_in_stop(server, process, owner=Writer, method="finish"):
+    """Freeze a server when a process calls a method of its stop. Returns an event: that call was not cancelled."""
+    usual, returned = getattr(owner, method), threading.Event()
 
-    async def finish_after_a_pause(writer):
-        if WORLD.process is api:
-            for one in (paused := server.processes()):
-                WORLD.send_signal(one, signal.SIGSTOP)
-            WORLD.after(30, lambda: [WORLD.send_signal(one, signal.SIGCONT) for one in paused])
-            WORLD.sleep(0.01)
-            await trio.sleep(0.1)
-        await finish(writer)
+    async def after_a_pause(*given, **named):
+        if WORLD.process is not process or (method == "catch_up" and not named.get("seal")):
+            return await usual(*given, **named)
+        setattr(owner, method, usual)
+        await trio.sleep(0.01)
+        freeze(server)
+        await trio.sleep(0.1)
+        await usual(*given, **named)
+        return returned.set()
 
-    Writer.finish = finish_after_a_pause
+    setattr(owner, method, after_a_pause)
+    return returned
 
 
 @pytest.mark.parametrize("layout", [{}, {"drives": 4}, {"hosts": 3}], ids=["folder", "drives", "hosts"])
@@ -57,6 +71,32 @@ def test_a_pause_of_the_whole_host_does_not_use_up_the_time_of_its_stop(layout):
     began = WORLD.now
     assert exit_codes(begin_stop(site.servers[0])) == {}
     assert WORLD.now > began + 30
+
+
+STEPS = {
+    "wait_sent": ("api-1", ShortReports),
+    "wait_ended": ("chunk-1", Transfers),
+    "wait_answered": ("meta-1", ReadyLoop),
+    "catch_up": ("meta-1", MirrorWriter),
+}
+
+
+@pytest.mark.parametrize("step", STEPS)
+def test_a_pause_cancels_no_step_of_a_stop_and_fails_no_command(step):
+    (site := Site()).start()
+    site.put("k")
+    time.sleep(5)
+    name, owner = STEPS[step]
+    returned = pause_in_stop(site.servers[0], site.process(name), owner, step)
+    site.run("down")
+    assert returned.is_set()
+
+
+def test_a_pause_does_not_fail_the_stop_of_one_process():
+    (site := Site()).start()
+    returned = pause_in_stop(site.servers[0], site.process("chunk-1"), Transfers, "wait_ended")
+    site.run("process", "stop", "chunk-1", "--force")
+    assert returned.is_set()
 
 
 def test_a_pause_does_not_use_up_the_time_of_an_open_request():

@@ -173,12 +173,13 @@ def _file(config: Config, name: str, suffix: str) -> Path:
 
 
 def wait_until(condition: Callable[[], bool], patience_s: float, pause_s: float = _POLL_S) -> bool:
-    """Poll the condition. Returns whether it was met in time."""
+    """Poll the condition. Returns whether it was met in time. A freeze between two polls does not count."""
     deadline = time.monotonic() + patience_s
     while not condition():
-        if time.monotonic() > deadline:
+        if (left_s := deadline - time.monotonic()) < 0:
             return False
         time.sleep(pause_s)
+        deadline = time.monotonic() + left_s - pause_s
     return True
 
 
