@@ -231,6 +231,10 @@ def test_a_repair_names_the_full_disk_that_prevents_it():
     replicas_below(drive.folder)[-1].zero()
     site.run("check", "--read", "files", code=8)
     assert "the repair cannot store replicas on chunk-3: " in site.run("check", "--repair", code=8)
+    time.sleep(70)  # until the steward's repair counts as silent
+    found = site.status()["findings"]
+    assert [one["command"] for one in found if "too few replicas" in one["text"]] == [""]
+    assert any("chunk-3 is full" in one["text"] and "disk add" in one["command"] for one in found)
     drive.free_bytes = usual
     site.wait_ok()
     assert "cannot store" not in site.run("check", "--repair")

@@ -44,9 +44,12 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def repair_command(survey: Survey) -> tuple[str, ...]:
-    """The command that makes missing replicas, or a place for them; empty if the steward is making them."""
+    """The command that makes missing replicas, or a place for them; empty if the steward is making them, or if the
+    finding of a disk that takes no writes has the remedy."""
     if survey.space is not None and len(taking_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")
+    if sum(one.state not in ("full", "read_only") for one in survey.facts.chunkds) < survey.config.copies:
+        return ()
     progress = None if survey.space is None else survey.space.repair
     if (
         progress is not None
