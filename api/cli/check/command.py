@@ -261,9 +261,11 @@ def _summary(report: Report) -> str:
     if report.equal:
         left = " are left" if report.damaged else ""
         return f"{chunks}: no differences{left}{'' if report.complete else ' in what could be compared'}"
+    surplus = sum(one.is_short and one.good >= one.required and not one.doubled for one in report.faults)
     counts = {
         "lost": report.lost,
-        "with too few replicas": report.faulty - report.lost + report.beyond,
+        "with too few replicas": report.faulty - report.lost - surplus + report.beyond,
+        "with a surplus replica that is missing or corrupt": surplus,
         "with several replicas on one host or drive": report.crowded,
         "with fragments that disagree": len(report.disagreeing),
         "with wrong reference counts": report.counters.wrong_chunks,

@@ -448,6 +448,12 @@ def test_each_kind_of_wrong_counter_is_a_difference(kind):
     assert not Report(counters=WrongCounters(**{kind: wrong})).equal
 
 
+def test_a_chunk_with_all_its_replicas_is_not_said_to_have_too_few(capsys):
+    faults = [Fault("aa", 3, 3, corrupt=("chunk-4",)), Fault("bb", 2, 3, missing=("chunk-1",))]
+    command._print(Report(chunks=9, faulty=2, faults=faults), "data")
+    assert "1 with too few replicas, 1 with a surplus replica that is missing or corrupt;" in capsys.readouterr().out
+
+
 def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]) -> None:
     counters = WrongCounters(
         2,
