@@ -218,7 +218,7 @@ def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
 
     if has(SlotLost):
         remove = f"`trilith member remove {name}` on this host takes it out of cluster.toml"
-        advice = remove if has(SlotRemoved) else f"If {name} has moved, start its new host. If that is lost: {replace}"
+        advice = remove if has(SlotRemoved) else f"After a move this is expected. If the new host is lost: {replace}"
         _log.critical("retired", reason=f"{reason}. {advice}")
         return RoleExit.CONFIG
     for kind, event in ((StateDiverged, "member_differs"), (LostEntries, "entries_lost")):

@@ -101,8 +101,8 @@ class MembershipSync:
         if (assigned := membership.assignments.get(self._node.slot)) is None:
             return SlotRemoved(f"{self._node.name} was removed from the cluster")
         return SlotLost(
-            f"this folder's incarnation {self._incarnation} of {self._node.name} (slot {self._node.slot}) was replaced "
-            f"by {assigned.incarnation} and is no longer a member: move the folder away"
+            f"{self._node.name} has moved or was replaced, so this folder is no longer a member (slot "
+            f"{self._node.slot} has passed from incarnation {self._incarnation} to {assigned.incarnation})"
         )
 
     def redial(self, membership: Membership) -> None:
