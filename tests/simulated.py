@@ -12,7 +12,7 @@ import shlex
 import tempfile
 import zlib
 from contextlib import ExitStack, contextmanager
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 
 import pytest
@@ -20,6 +20,18 @@ import trio
 
 from chaos.sim.simulate_whole import Request, simulate
 from tests.parts import SIM_SEED
+
+_requests = []
+
+
+@cache
+def _results():
+    """All tests of a worker share one simulator, whose start takes longer than most of them. Each gets its own fork."""
+    return simulate(iter(_requests.pop, None))
+
+
+def pytest_sessionfinish():
+    _results().close()
 
 
 def pytest_itemcollected(item):
@@ -38,7 +50,12 @@ def pytest_pyfunc_call(pyfuncitem):
         scenario=(f"{__name__}:run_on_host", pyfuncitem.module.__name__, pyfuncitem.originalname, parameters),
         trace=pyfuncitem.config.getoption("capture") == "no",
     )
-    ((_, result),) = simulate([request])
+    _requests[:] = [request]
+    try:
+        _, result = next(_results())
+    except BaseException:
+        _results.cache_clear()
+        raise
     if result.broken:
         command = f"{SIM_SEED}={first} pytest -s {shlex.quote(test_id)}"
         pytest.fail("\n".join([result.broken, *result.last, f"To repeat it: {command}"]), pytrace=False)
