@@ -10,6 +10,7 @@ import os
 import pkgutil
 import re
 import sys
+import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
@@ -164,7 +165,7 @@ def _seed_keys_and_dates() -> None:
 
 
 def _cache_pure_functions() -> None:
-    """These functions of libraries are a large part of each start of a process."""
+    """These functions of libraries are a large part of each start of a process, and of each look at its files."""
     from werkzeug.routing import Rule
 
     compile_builder = Rule._compile_builder
@@ -175,6 +176,9 @@ def _cache_pure_functions() -> None:
     replace(Rule, _compile_builder=lambda rule, how: lambda *given, **named: build_url(rule, how, *given, **named))
     replace(hashlib, scrypt=cache(hashlib.scrypt))
     replace(msgspec.structs, fields=partial(_fields, cache(msgspec.structs.fields)))
+    replace(Path, __truediv__=cache(Path.__truediv__))
+    parse = cache(tomllib.loads)
+    replace(tomllib, loads=lambda text: copy.deepcopy(parse(text)))
 
 
 def _fields(of_class: Callable[[Any], object], struct: object) -> object:
