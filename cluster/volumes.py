@@ -84,6 +84,25 @@ def has_local_cache(folder: Path) -> bool:
     return False
 
 
+def is_on_own_drive(folder: Path) -> bool:
+    """Whether the file system is of a kind that only one kernel can have mounted. Blocking. Raises OSError."""
+    kind = _mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
+    return kind in (
+        "ext2",
+        "ext3",
+        "ext4",
+        "xfs",
+        "btrfs",
+        "bcachefs",
+        "f2fs",
+        "zfs",
+        "exfat",
+        "vfat",
+        "ntfs3",
+        "tmpfs",
+    )
+
+
 def is_mount_point(folder: Path) -> bool:
     """Unlike `os.path.ismount`, this knows bind mounts. Blocking. Raises OSError."""
     return _mount_id(folder) != _mount_id(folder / "..")

@@ -3,6 +3,9 @@
 * A process writes its lock file and then lists the others. So of two processes at least one sees the other.
 * A lock ends `EXPIRY_S` after it was last written, by the store's clock. Its holder writes it each minute, and stops
   trusting it after half that time. The lock of a process that has ended on the same machine ends at once.
+* Process ids say nothing after a reboot, or in another container. So on a drive of its machine, a process also takes
+  flock(2) for as long as its file exists, and says so in the file's name. If another process gets a flock that
+  conflicts with that one, the holder has ended.
 """
 
 import os
@@ -11,7 +14,7 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from blake3 import blake3
@@ -26,7 +29,8 @@ WAIT_S = 60.0
 """How long a command waits for the lock (chosen: longer than a replaced run goes on)."""
 
 _RENEWAL_S = 60.0
-_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-[0-9a-f]+")
+_FLOCKED = "f10c00000"  # longer than the random digits after it; earlier releases accept only hex digits there
+_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-([0-9a-f]+)")
 
 
 @contextmanager
@@ -53,32 +57,44 @@ class Lock:
     def __init__(self, store: Store, *, exclusive: bool) -> None:
         self._store = store
         self._exclusive = exclusive
-        holder = f"{_machine()}-{os.getpid()}-{start_time(os.getpid())}-{secrets.token_hex(4)}"
-        self._name = f"locks/{'exclusive' if exclusive else 'shared'}-{holder}"
+        self._token = secrets.token_hex(4)
+        self._holder = f"{_machine()}-{os.getpid()}-{start_time(os.getpid())}"
+        self._has_flock = False
         self._written_at = _now()
 
     @contextmanager
     def held(self, *, if_writable: bool = False) -> Iterator["Lock"]:
         """Raises Unavailable (DestinationBusy). With `if_writable`, a store that refuses the file stays unlocked."""
-        try:
-            self._write()
-        except (TrilithError, OSError) as error:
-            if not if_writable or not (isinstance(error, Refused | OSError) or status_of(error) == "507"):
-                raise
-            yield self
-            return
-        try:
-            self._wait_for_others()
-            with repeating(self._renew, _RENEWAL_S):
+        with ExitStack() as flock:
+            try:
+                self._begin_attempt(flock)
+            except (TrilithError, OSError) as error:
+                if not if_writable or not (isinstance(error, Refused | OSError) or status_of(error) == "507"):
+                    raise
                 yield self
-        finally:
-            with suppress(TrilithError, OSError):  # it expires
-                self._store.discard(self._name)
+                return
+            try:
+                self._wait_for_others(flock)
+                with repeating(self._renew, _RENEWAL_S):
+                    yield self
+            finally:
+                with suppress(TrilithError, OSError):  # it expires
+                    self._store.discard(self._name)
 
     def require(self) -> None:
         """Raises Unavailable (LockExpired) unless the lock has been held without a gap."""
         if _now() - self._written_at > EXPIRY_S / 2:
             raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
+
+    @property
+    def _name(self) -> str:
+        kind = "exclusive" if self._exclusive else "shared"
+        return f"locks/{kind}-{self._holder}-{_FLOCKED * self._has_flock}{self._token}"
+
+    def _begin_attempt(self, flock: ExitStack) -> None:
+        """The files alone decide if the flock is busy, because a frozen process keeps it after its lock has expired."""
+        self._has_flock = self._store.try_flock(flock, exclusive=self._exclusive)
+        self._write()
 
     def _write(self) -> None:
         began = _now()
@@ -90,7 +106,7 @@ class Lock:
         with suppress(TrilithError, OSError):  # `require` reports it
             self._write()
 
-    def _wait_for_others(self) -> None:
+    def _wait_for_others(self, flock: ExitStack) -> None:
         deadline, pause_s = _now() + WAIT_S, 0.2
         while True:
             try:
@@ -99,8 +115,9 @@ class Lock:
                 if error.code != "DestinationBusy" or _now() >= deadline:
                     raise
             self._store.discard(self._name)  # the other process may be waiting too
+            flock.close()
             time.sleep(pause_s := min(WAIT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
-            self._write()
+            self._begin_attempt(flock)
 
     def _refuse_others(self) -> None:
         locks = {file.name: file for file in self._store.files("locks")}
@@ -109,21 +126,25 @@ class Lock:
         for other in locks.values():
             if not (name := _NAME.fullmatch(other.name)):
                 continue
-            if _has_ended(other, name, own.written_s):
+            conflicts = self._exclusive or name[1] == "exclusive"
+            if _has_ended(other, name, own.written_s, lacks_flock=conflicts and self._has_flock):
                 if other.size:
                     self._store.delete(other.name, or_hide=True)
-            elif self._exclusive or name[1] == "exclusive":
+            elif conflicts:
                 doing = "removing runs from" if name[1] == "exclusive" else "using"
-                where = "this" if name[2] == _machine() else "another"
+                where = "this machine" if name[2] == _machine() else "another machine, container or boot"
                 raise Unavailable(
                     "DestinationBusy",
-                    f"process {name[3]} of {where} machine is {doing} the destination; if it was killed, its lock "
+                    f"process {name[3]} of {where} is {doing} the destination; if it was killed, its lock "
                     f"ends within {EXPIRY_S / 60:.0f} minutes",
                 )
 
 
-def _has_ended(lock: Listed, name: re.Match[str], now_s: float) -> bool:
-    is_dead = name[2] == _machine() and start_time(int(name[3])) != int(name[4])
+def _has_ended(lock: Listed, name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:
+    if name[2] == _machine():
+        is_dead = start_time(int(name[3])) != int(name[4])
+    else:
+        is_dead = lacks_flock and name[5].startswith(_FLOCKED)
     return is_dead or not lock.size or abs(now_s - lock.written_s) > EXPIRY_S
 
 

@@ -6,7 +6,7 @@ import secrets
 import threading
 import time
 from collections.abc import Buffer, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -18,6 +18,8 @@ from api.s3.formats.locks import parse_configuration
 from cluster.disk import sync_directory, sync_file
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
+from cluster.linux import fcntl
+from cluster.volumes import is_on_own_drive
 from metaraft.protocol.locks import Lock, Retention
 
 FILE_BYTES_MAX = 32 * MIB
@@ -61,6 +63,10 @@ class Store(Protocol):
         """Delete or hide a file, or else empty it."""
         if not self.delete(name, or_hide=True):
             self.write(name, [])
+
+    def try_flock(self, held: ExitStack, *, exclusive: bool) -> bool:
+        """Lock the store in the kernel until `held` closes. False if it is busy, or not on a drive of this machine."""
+        return False
 
 
 class FolderStore(Store):
@@ -121,6 +127,16 @@ class FolderStore(Store):
             return False
         sync_directory((self._root / name).parent)
         return True
+
+    def try_flock(self, held: ExitStack, *, exclusive: bool) -> bool:
+        with suppress(OSError):
+            if not self._has_written:
+                _create_folder(self._root)
+            if is_on_own_drive(self._root):
+                held.callback(os.close, folder := os.open(self._root, os.O_DIRECTORY))
+                fcntl.flock(folder, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+                return True
+        return False
 
 
 def _create_folder(folder: Path) -> None:

@@ -9,6 +9,7 @@ from api.backup import locks
 from api.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
+from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
@@ -201,3 +202,23 @@ def test_a_restore_onto_more_drives_says_how_to_get_more_copies():
     _, _, restore = lose_server(site := Site(), 1)
     further = [site.new_drive(name).folder for name in "xy"]
     assert "`trilith settings set copies=3`" in site.run(*restore[:5], *further, *restore[5:])
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("in_removal", [False, True])
+def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
+    (site := Site()).start()
+    site.put("k")
+    folder, server, require = back_up(site), site.servers[0], locks.Lock.require
+    locks.Lock.require = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
+    server.type("backup", "add", folder, "--full", "--keep=1", "--dir", site.folder)
+    time.sleep(5)
+    server.cut_power()
+    assert len([*folder.glob("*/locks/*")]) == 1
+    locks.Lock.require = require
+    boot(server.host)
+    site.launch(server)
+    wait(lambda: site.status().get("state") in ("ok", "degraded"))
+    site.run("backup", "verify", folder, "--read")
+    site.run("backup", "add", folder, "--full", "--keep=1")
+    assert not [*folder.glob("*/locks/*")]

@@ -39,6 +39,30 @@ def test_a_lock_ends_with_its_process_on_this_machine_and_otherwise_by_its_age(t
     assert can_lock(tmp_path, False)
 
 
+@pytest.mark.parametrize("first", [False, True])
+@pytest.mark.parametrize("second", [False, True])
+@pytest.mark.parametrize("are_local", [(True, True), (True, False), (False, True)])
+def test_the_lock_of_another_container_ends_with_its_holder_if_both_have_the_drive(
+    tmp_path, monkeypatch, first, second, are_local
+):
+    monkeypatch.setattr("api.backup.stores.is_on_own_drive", lambda _: are_local[0])
+    store, are_shared = FolderStore(tmp_path / "new"), not first and not second
+    with Lock(store, exclusive=first).held():
+        [held] = store.files("locks")
+        monkeypatch.setattr(locks, "_machine", lambda: "0")
+        monkeypatch.setattr("api.backup.stores.is_on_own_drive", lambda _: are_local[1])
+        assert can_lock(tmp_path / "new", second) == are_shared
+        assert [*store.files("locks")] == [held]
+    store.write(held.name, [b"left by a kill"])
+    assert can_lock(tmp_path / "new", second) == (are_shared or all(are_local))
+
+
+def test_the_lock_of_a_frozen_holder_expires(tmp_path):
+    with Lock(FolderStore(tmp_path), exclusive=True).held():
+        os.utime(next(tmp_path.glob("locks/*")), (0, 0))
+        assert can_lock(tmp_path, True)
+
+
 def test_a_late_renewal_does_not_revive_a_lock(tmp_path, monkeypatch):
     with Lock(FolderStore(tmp_path), exclusive=True).held() as lock:
         later = locks._now() + 0.6 * EXPIRY_S
