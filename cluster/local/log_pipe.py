@@ -14,7 +14,7 @@ import trio
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
 from cluster.local.exits import readable
-from cluster.local.role_logs import reason_in, set_aside
+from cluster.local.role_logs import last_entry, reason_in, set_aside
 
 FILE_BYTES_MAX = 64 * MIB
 """A larger log is rotated, so each process has at most two logs of this size."""
@@ -50,6 +50,9 @@ class LogPipe:
     def last_reason(self) -> str:
         """As `role_logs.last_reason`, also if the file could not be written."""
         return reason_in(self._tail)
+
+    def last_event(self) -> object:
+        return last_entry(self._tail).get("event")
 
     @asynccontextmanager
     async def written_to(

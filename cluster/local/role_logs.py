@@ -19,7 +19,7 @@ def last_reason(log_file: Path) -> str:
 def last_error(log_file: Path) -> str:
     """Like `last_reason`, but empty unless the last line of the log is an error."""
     text = _read_end(log_file)
-    return reason_in(text) if _last_entry(text).get("level") in ("error", "critical") else ""
+    return reason_in(text) if last_entry(text).get("level") in ("error", "critical") else ""
 
 
 def _read_end(log_file: Path) -> bytes:
@@ -34,11 +34,12 @@ def _read_end(log_file: Path) -> bytes:
 def reason_in(text: bytes) -> str:
     """The `reason` (else the event) in the last line of a log's text. A last line that is not JSON is returned as it
     is."""
-    entry = _last_entry(text)
+    entry = last_entry(text)
     return str(entry.get("reason") or entry.get("event") or "")
 
 
-def _last_entry(text: bytes) -> dict[str, object]:
+def last_entry(text: bytes) -> dict[str, object]:
+    """The fields in the last line of a log's text."""
     line = text.splitlines()[-1] if text else b""
     try:
         return msgspec.json.decode(line, type=dict[str, object])

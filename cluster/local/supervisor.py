@@ -384,7 +384,9 @@ class Supervisor:
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
     def _give_up(self, child: Child, code: int, *, awaits_data: bool) -> None:
-        former, child.failure = child.failure, self._with_reason(child, f"{describe_exit(code)} and is not restarted")
+        is_retired = child.log.last_event() == "retired"  # as are two members of each cluster that grows to three hosts
+        what = "has ended here" if is_retired else f"{describe_exit(code)} and is not restarted"
+        former, child.failure = child.failure, self._with_reason(child, what)
         child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
         if child.is_replaceable:  # the reason would advise a command
             child.failure = f"{child.name} cannot run on what its folder has; see {self.log_file(child.name)}"

@@ -135,6 +135,13 @@ async def test_backoff_doubles_until_a_process_was_ready(tmp_path: Path) -> None
 
 
 @pytest.mark.probe
+async def test_the_end_of_a_retired_node_is_not_reported_as_a_wrong_configuration(tmp_path):
+    script = """echo '{"event":"retired","reason":"it has moved"}' >&2; exit 78"""
+    async with supervisor(tmp_path, messages := Messages(), chunk=shell(script)).running():
+        assert (await messages.next()).startswith("chunk-1 has ended here: it has moved; see ")
+
+
+@pytest.mark.probe
 @pytest.mark.parametrize("code", [74, 78])
 async def test_some_exit_codes_are_reported_and_not_followed_by_a_restart(tmp_path: Path, code: int) -> None:
     messages = Messages()
