@@ -288,7 +288,8 @@ voters = _simulation(
 def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **options: Any) -> None:
     """Run the whole real product on simulated hosts, drives and links, with faults.
 
-    A seed always produces the same history, and so the same digest. Exits with 1 on a violation.
+    With the same code and options, a seed always produces the same history, and so the same digest. Each seed's digest
+    and trace go to standard error, and the report to standard output. Exits with 1 on a violation.
     """
     if seed is not None:
         _reject_with("--seed", {"--seeds": seeds is not None})

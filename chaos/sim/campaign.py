@@ -130,9 +130,9 @@ def summed(file: Path) -> Tally:
 def report(tally: Tally) -> str:
     """The tally as text."""
     faults = {name.removeprefix(FAULT): count for name, count in tally.counts.items() if name.startswith(FAULT)}
+    rate = f", {tally.seeds / tally.cpu_s:.2f} seeds per second of one core" if tally.cpu_s else ""
     lines = [
-        f"{tally.seeds} seeds ({tally.first_seed} to {tally.last_seed}), {tally.virtual_hours:.2f} virtual hours, "
-        f"{tally.seeds / max(tally.cpu_s, 1e-9):.2f} seeds per second of one core",
+        f"{tally.seeds} seeds ({tally.first_seed} to {tally.last_seed}), {tally.virtual_hours:.2f} virtual hours{rate}",
         *(f"{count:>9} {name}" for name, count in tally.counts.items() if not name.startswith(FAULT)),
         f"{sum(faults.values()):>9} faults: " + ", ".join(f"{count} {name}" for name, count in faults.items()),
         f"{len(tally.broken):>9} violations" + "".join(f"\n  seed {seed}: {how}" for seed, how in tally.broken.items()),

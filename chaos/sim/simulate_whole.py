@@ -109,9 +109,10 @@ class Result(msgspec.Struct, frozen=True):
 
     def describe(self, request: Request) -> str:
         """One line; or the last events, the violation, and the command that repeats them."""
-        head = f"seed {self.seed}, digest {self.digest}: {request.plan()}"
+        head = f"seed {self.seed}, digest {self.digest or 'unknown'}: {request.plan()}"
         end = f"seed {self.seed} violated {self.broken}\nTo repeat it: {request.command}"
-        return "\n".join([head, *self.last, end]) if self.broken else head
+        last = ["Its last events:", *self.last] if self.last else []
+        return "\n".join([head, *last, end]) if self.broken else head
 
     def tally(self) -> Tally:
         broken = {str(self.seed): self.broken} if self.broken else {}

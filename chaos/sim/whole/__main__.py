@@ -57,7 +57,9 @@ def main() -> None:
             posix.close(running)
             code = _wait_for(child, ended)
         if code:
-            Result(request.seed, broken=f"crash: the simulator ended with code {code}").print()
+            killed = f"was killed, by another program or after {CPU_S_MAX} s of CPU"
+            how = killed if code == -signal.SIGKILL else f"ended with code {code}"
+            Result(request.seed, broken=f"crash: the simulator {how}").print()
     posix._exit(0)  # freeing all modules would take half a second
 
 

@@ -93,6 +93,23 @@ def test_a_terminated_run_ends_its_seed_and_removes_its_folder(send):
     assert not folder.exists()
 
 
+@pytest.mark.exhaustive
+def test_a_killed_seed_fails_with_that_cause_and_without_a_rate():
+    seed = 3 * (10**9 + os.getpid())
+    command = [sys.executable, "-m", "chaos", "whole", f"--seed={seed}", "--seconds=100000"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as run:
+        block_until(Path(f"/dev/shm/trilith-seed-{seed}/host-1").exists, timeout_s=120)
+        os.kill(only_child(only_child(run.pid)), signal.SIGKILL)
+        report = run.communicate(timeout=60)[0]
+    assert run.returncode == 1
+    assert "the simulator was killed" in report
+    assert "per second" not in report
+
+
+def only_child(pid):
+    return int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+
+
 def test_seeds_make_each_choice_in_each_of_its_layouts():
     plans = [Request(seed).plan() for seed in range(600)]
     made = {(name, plan.layout) for plan in plans for name in str(plan).split()}
