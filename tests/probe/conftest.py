@@ -1,62 +1,16 @@
 """Fixtures of the probe tests: clusters of real processes, each in its own folder, and HTTP clients for them."""
 
-import http.client
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
 
-from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
-from chaos.harness.signing import Signer
 from tests import folders
-from tests.http_response import HttpResponse
+from tests.driver import Http, Site
 from tests.patience import patient
-from tests.polling import PATIENCE_S, block_until
-
-
-class Http:
-    """Sends requests with one access key, each on its own connection; safe to share among threads."""
-
-    def __init__(self, access: Access) -> None:
-        self._access = access
-        self._address = urlsplit(access.endpoint).netloc
-        self._signer = Signer(access.access_key, access.secret_key, self._address)
-
-    def __call__(
-        self,
-        method: str,
-        path: str,
-        body: bytes | None = None,
-        *,
-        key: bool = True,
-        timeout_s: float = PATIENCE_S,
-        **headers: str,
-    ) -> HttpResponse:
-        """Send a native request; names of headers are written with underscores."""
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
-        if key:
-            sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
-        return self._send(method, path, body, sent, timeout_s)
-
-    def s3(self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None) -> HttpResponse:
-        """Send a signed S3 request."""
-        signed = dict(line.split(": ", 1) for line in self._signer.headers(method, target, body).splitlines())
-        return self._send(method, target, body, {**signed, **(headers or {})}, PATIENCE_S)
-
-    def _send(
-        self, method: str, path: str, body: bytes | None, headers: dict[str, str], timeout_s: float
-    ) -> HttpResponse:
-        connection = http.client.HTTPConnection(self._address, timeout=timeout_s)
-        try:
-            connection.request(method, path, body=body, headers=headers)
-            response = connection.getresponse()
-            names = {name.lower(): value for name, value in response.getheaders()}
-            return HttpResponse(response.status, names, response.read())
-        finally:
-            connection.close()
+from tests.polling import block_until
 
 
 def leader_of(roles: Roles) -> str:
@@ -75,6 +29,13 @@ def status_text(cluster: LocalCluster) -> str:
     )
     assert done.returncode == 0, done
     return done.stdout
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    """An empty site of the driver."""
+    with Site() as made:
+        yield made
 
 
 @pytest.fixture

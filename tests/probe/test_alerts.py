@@ -9,7 +9,7 @@ from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from cluster.limits import MIB
-from tests.remedies.site import Site, wait
+from tests.driver import Site, wait
 
 pytestmark = pytest.mark.simulated
 
@@ -83,7 +83,7 @@ def test_a_failed_backup_is_announced_once_by_two_processes_that_restart():
     drive = site.new_drive("saved")
     site.run("backup", "add", drive.folder / "b", "--full", "--every", "1h")
     room, drive.free_bytes = drive.free_bytes, 0
-    assert site.servers[0].run("backup", "add", drive.folder / "b", "--full", "--dir", site.folder)[0]
+    assert site.run("backup", "add", drive.folder / "b", "--full", code=None).returncode
     site.hears("backup")
     with site.stopped():
         pass
@@ -142,5 +142,5 @@ def test_a_refilled_folder_gets_no_command_and_a_frozen_disk_does_not_count():
     site.wait_ok()
     site.servers[0].drives[3].frozen_until = WORLD.now + 30
     wait(lambda: site.put("k") and "chunk-4 is read only: its drive is frozen" in str(site.status()["reasons"]))
-    assert b"3 of 4 disks" in site.servers[0].run("status", site.folder)[1]
+    assert "3 of 4 disks" in site.run("status", code=None)
     site.wait_ok()

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from api.client.endpoint import Access
+from tests.driver import KEY, Site
 from tests.probe.conftest import Http
-from tests.remedies.site import KEY, Site
 
 pytestmark = pytest.mark.simulated
 

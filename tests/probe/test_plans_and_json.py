@@ -8,7 +8,7 @@ import pytest
 from api.cli.disks import add
 from cluster.config import FILE_NAME, load
 from tests.api.cli.listed import listed_commands
-from tests.remedies.site import Site, wait
+from tests.driver import Site, wait
 
 pytestmark = pytest.mark.simulated
 

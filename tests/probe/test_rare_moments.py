@@ -8,7 +8,7 @@ import pytest
 from api import process
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
-from tests.remedies.site import Site, wait
+from tests.driver import Site, wait
 
 pytestmark = pytest.mark.simulated
 

@@ -9,7 +9,7 @@ from chaos.sim.machine.event_loop import Poller
 from chaos.sim.machine.network import End
 from chaos.sim.machine.scheduler import WORLD
 from cluster.limits import Timings
-from tests.remedies.site import Site
+from tests.driver import Site
 
 pytestmark = pytest.mark.simulated
 

@@ -20,8 +20,8 @@ from chunkd.transfers import Transfers
 from cluster.exit_codes import RoleExit
 from metaraft.mirror.writer import Writer as MirrorWriter
 from metaraft.server.ready_loop import ReadyLoop
+from tests.driver import Site, wait
 from tests.polling import until
-from tests.remedies.site import Site, wait
 
 pytestmark = pytest.mark.simulated
 

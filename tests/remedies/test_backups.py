@@ -14,12 +14,13 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.backup.site import flip
-from tests.remedies.site import Site, mends, wait
+from tests.driver import Site, wait
+from tests.remedies.cases import mends
 from tests.replicas import replicas_below
 
 
 def back_up(site, *options, server=None):
-    folder = site.new_drive("saved", server and server.host).folder / "b"
+    folder = site.new_drive("saved", server).folder / "b"
     site.run("backup", "add", folder, "--full", *options, server=server)
     return folder
 

@@ -21,7 +21,8 @@ from chunkd.store.compaction import Compaction
 from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from tests.remedies.site import OPEN, Site, mends, wait
+from tests.driver import OPEN, Site, wait
+from tests.remedies.cases import mends
 from tests.replicas import replicas_below
 
 NEARLY_FULL = 1200 * MIB

@@ -22,7 +22,8 @@ from chaos.sim.machine.scheduler import WORLD
 from cluster.errors import Unavailable
 from cluster.local import public
 from metaraft.storage import database
-from tests.remedies.site import Site, hang, mends, wait
+from tests.driver import Site, hang, wait
+from tests.remedies.cases import mends
 
 
 @mends("hosts", "is down", "up --detach")

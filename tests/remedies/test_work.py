@@ -9,7 +9,8 @@ from api.kms.vault import Expiry
 from api.operator.status import bucket_snapshots, jobs, lifecycle, report
 from api.steward.lease import StewardLease
 from api.workers import states, worker
-from tests.remedies.site import KEY, hang, mends, wait
+from tests.driver import KEY, hang, wait
+from tests.remedies.cases import mends
 
 
 def start_hanging(site, name, **options):

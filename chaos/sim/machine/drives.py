@@ -111,7 +111,7 @@ class Drive:
 
     def __init__(self, folder: Path, attic: Path, host: Host, sync_s: float) -> None:
         self.folder, self.host, self.sync_s = folder, host, sync_s
-        self.free_bytes = TOTAL_BYTES // 2
+        self.total_bytes, self.free_bytes = TOTAL_BYTES, TOTAL_BYTES // 2
         self.failing_syncs = 0
         self.frozen_until = 0.0
         self.watchers: list[Thread] = []

@@ -211,8 +211,10 @@ def sync_drive(path: Any) -> None:
 
 def _statvfs(path: Any) -> os.statvfs_result:
     drive = drive_of(path)
-    free = (drive.free_bytes if drive else TOTAL_BYTES) // PAGE_BYTES
-    return os.statvfs_result((PAGE_BYTES, PAGE_BYTES, TOTAL_BYTES // PAGE_BYTES, free, free, 0, 0, 0, 0, 255))
+    total, free = (
+        one // PAGE_BYTES for one in ((drive.total_bytes, drive.free_bytes) if drive else (TOTAL_BYTES,) * 2)
+    )
+    return os.statvfs_result((PAGE_BYTES, PAGE_BYTES, total, free, free, 0, 0, 0, 0, 255))
 
 
 def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> os.stat_result:

@@ -33,8 +33,8 @@ on_line: list[Callable[[str], None]] = []
 
 
 class Program:
-    """As `subprocess.Popen`, for `python -m MODULE`. The program gets no input. With a `preexec_fn` or a pipe as its
-    input, the program gets SIGTERM when its parent ends."""
+    """As `subprocess.Popen`, for `python -m MODULE`. The program gets input only from `communicate`. With a
+    `preexec_fn` or a pipe as its input, the program gets SIGTERM when its parent ends."""
 
     def __init__(self, args: Sequence[Any], *, host: Host | None = None, **options: Any) -> None:
         self.args = [*map(str, args)]
@@ -46,7 +46,9 @@ class Program:
         self._environment = dict(options.get("env") or os.environ)
         self._captured = bytearray(), bytearray()
         self.process = WORLD.start_process(" ".join(self._words), host or WORLD.process.host, self._run)
-        self.pid = self.process.pid
+        self.pid, self._input = self.process.pid, ""
+        if options.get("start_new_session") or options.get("process_group") == 0:
+            self.process.group = self.pid
         self.send_signal = partial(WORLD.send_signal, self.process)
         self.terminate, self.kill = (partial(self.send_signal, one) for one in (signal.SIGTERM, signal.SIGKILL))
         self._stdout = self._stderr = self._stream(options.get("stdout"), self._captured[0])
@@ -79,6 +81,8 @@ class Program:
 
     def _run(self) -> int:
         replace(sys, argv=self._words, stdout=self._stdout, stderr=self._stderr)
+        if self._input:
+            replace(sys, stdin=io.TextIOWrapper(io.BufferedReader(io.BytesIO(self._input.encode())), "utf-8"))
         os.environ.update(self._environment)
         module = importlib.import_module(self._words[0])
         if hasattr(module, "__path__"):
@@ -103,7 +107,8 @@ class Program:
             raise subprocess.TimeoutExpired(self.args, timeout or inf)
         return code
 
-    def communicate(self, _input: None = None, timeout: float | None = None) -> tuple[Any, ...]:
+    def communicate(self, text: str | None = None, timeout: float | None = None) -> tuple[Any, ...]:
+        self._input = text or ""
         self.wait(timeout)
         return tuple(one.decode() if self._is_text else bytes(one) for one in self._captured)
 
@@ -204,6 +209,12 @@ def _find(pid: int) -> Process:
     return found
 
 
+def _signal_group(group: int, number: int) -> None:
+    members = (one for one in WORLD.processes.values() if one.group == group)
+    for process in sorted(members, key=lambda one: one is WORLD.process):  # the end of the caller does not return
+        WORLD.send_signal(process, number)
+
+
 def _open_pidfd(pid: int) -> int:
     process, (ours, theirs) = _find(pid), open_pair()
     NETWORK.ends[theirs].share(process)
@@ -225,7 +236,9 @@ def _refuse(*_: object) -> NoReturn:
 
 def install() -> None:
     read, write, sysconf = os.read, os.write, os.sysconf
-    replace(sys, executable="/simulated/python", stdin=SimpleNamespace(fileno=lambda: 0, isatty=lambda: False))
+    no_input = SimpleNamespace(fileno=lambda: 0, isatty=lambda: False)
+    replace(sys, executable="/simulated/python", stdin=no_input)
+    WORLD.keep_apart(sys, "stdin", lambda: no_input)
     replace(os, environ={}, isatty=lambda _fd: False)
     WORLD.keep_apart(os, "environ", dict)
     for name in ("argv", "stdout", "stderr"):
@@ -241,13 +254,14 @@ def install() -> None:
         getpid=lambda: WORLD.process.pid,
         getppid=lambda: WORLD.process.parent_pid,
         kill=lambda pid, number: WORLD.send_signal(_find(pid), number),
+        killpg=_signal_group,
         _exit=lambda code: WORLD.end(WORLD.process, code),
         nice=ignore,
         sysconf=lambda name: MEMORY_PAGES if name == "SC_PHYS_PAGES" else sysconf(name),
         getresuid=lambda: (USER,) * 3,
         **dict.fromkeys(("getuid", "geteuid", "getgid", "getegid"), lambda: USER),
         **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda: CORES),
-        **dict.fromkeys(("fork", "killpg", "execv", "execve", "dup2", "chdir", "link"), _refuse),
+        **dict.fromkeys(("fork", "execv", "execve", "dup2", "chdir", "link"), _refuse),
     )
     replace(signal, signal=_set_handler, getsignal=lambda _number: signal.SIG_DFL, raise_signal=_refuse, alarm=ignore)
     replace(signal, set_wakeup_fd=lambda *_, **__: -1)

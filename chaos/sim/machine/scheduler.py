@@ -44,6 +44,7 @@ class Process:
     pid: int
     variables: list[Any]
     parent_pid: int = 0
+    group: int = 0
     code: int | None = None
     is_paused: bool = False
     had_fault: bool = False
@@ -107,6 +108,7 @@ class World:
     def start_process(self, name: str, host: Host, main: Callable[[], int]) -> Process:
         process = Process(name, host, _FIRST_PID + len(self.processes), [new() for _, _, new in self._variables])
         self.processes[process.pid], process.parent_pid = process, self.process.pid
+        process.group = self.process.group
         self.start_thread(lambda: self.end(process, main()), process)
         return process
 

@@ -6,10 +6,10 @@ import os
 import select
 import selectors  # noqa: F401 - it tries the real poll
 import socket
-import ssl  # noqa: F401 - it derives a class from the real socket
+import ssl
 import struct
 from collections.abc import Buffer, Callable, Iterable
-from functools import partial
+from functools import partial, partialmethod
 from math import inf
 from typing import Any, Self
 
@@ -19,6 +19,7 @@ from chaos.sim.machine.scheduler import WORLD, Host, replace
 
 _LOCAL = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
 _getaddrinfo = socket.getaddrinfo
+_NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 
 
 class Socket:
@@ -176,6 +177,42 @@ class Socket:
     recvfrom_into = recvmsg = recvmsg_into = sendto = recvfrom  # trio looks these up when it is imported
 
 
+class SecureSocket(Socket):
+    """As `ssl.SSLSocket`, for a client. It ignores the dates of certificates, because OpenSSL has the real clock."""
+
+    def __init__(self, context: ssl.SSLContext, plain: Socket, server_hostname: str | None = None) -> None:
+        super().__init__(fileno=plain.detach())
+        context.verify_flags |= _NO_CHECK_TIME
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
+        self.getpeercert, self.get_unverified_chain = self._tls.getpeercert, self._tls.get_unverified_chain
+        self._complete(self._tls.do_handshake)
+
+    def _complete[T](self, step: Callable[[], T]) -> T:
+        while True:
+            try:
+                return step()
+            except ssl.SSLWantReadError:
+                pass
+            finally:
+                records = memoryview(self._outgoing.read())
+                while records:
+                    records = records[super().send(records) :]
+            if received := super().recv(1 << 16):
+                self._incoming.write(received)
+            else:
+                self._incoming.write_eof()
+
+    def send(self, data: Buffer, _flags: int = 0) -> int:
+        return self._complete(partial(self._tls.write, data))
+
+    def recv(self, most: int, flags: int = 0) -> bytes:
+        try:
+            return self._complete(partial(self._tls.read, most))
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            return b""
+
+
 class Poll:
     """As `select.poll`, for whether sockets are readable at this moment."""
 
@@ -220,6 +257,8 @@ def install() -> None:
         has_dualstack_ipv6=lambda: False,
         **dict.fromkeys(("gethostname", "getfqdn"), lambda: WORLD.process.host.name),
     )
+    replace(ssl, SSLSocket=SecureSocket)
+    replace(ssl.SSLContext, wrap_socket=partialmethod(SecureSocket))
     replace(select, poll=Poll)
     replace(
         os,

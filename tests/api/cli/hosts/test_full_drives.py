@@ -3,9 +3,9 @@
 import pytest
 
 from api.cli.local.folders.folder_set import FolderSet
-from chaos.sim.machine.programs import boot, on_line
+from chaos.sim.machine.programs import boot
 from cluster.local.restored import JOINING_FILE
-from tests.remedies.site import Site, wait
+from tests.driver import Site, wait
 
 pytestmark = pytest.mark.simulated
 
@@ -18,7 +18,7 @@ def cut_power_and_return(site, server):
 
 def wait_until_spread(site):
     for server in site.servers:
-        wait(lambda server=server: server.run("status", "--strict", server.folder), lambda done: done[0] == 0)
+        wait(lambda server=server: server.run("status", "--strict", code=None), lambda done: not done.returncode)
     status = site.status()
     assert [len({one["host"] for one in status[kind]}) for kind in ("members", "chunkds")] == [len(site.servers)] * 2
     assert not any((server.folder / JOINING_FILE).exists() for server in site.servers)
@@ -35,10 +35,7 @@ def test_hosts_form_a_cluster_from_work_folders_and_keep_it_over_a_power_cut():
 def test_the_drive_has_all_of_a_join_when_the_command_ends():
     FolderSet.can_run_in_place = lambda _: False
     (site := Site()).start("--address=192.0.2.12", command="up", drives=3)
-    lines = []
-    on_line.append(lines.append)
-    site.servers[0].type("host", "add", "--dir", site.folder)
-    [token] = wait(lambda: [line.split()[-2] for line in lines if "trilith join " in line])
+    token = site.servers[0].begin("host", "add").wait_for(r"trilith join (\S+) ")[1]
     site.servers.append(second := site.new_server())
     site.run("join", token, server=second)
     second.command = ["up", second.folder]
