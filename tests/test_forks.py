@@ -1,0 +1,48 @@
+"""A program that `tests/forks.py` starts is a child like an executed one."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from chaos.harness.local_cluster import LocalCluster
+from tests.patience import patient
+from tests.probe.conftest import folder  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.probe
+
+COMMAND = [sys.executable, "-P", "-m", "api.cli.main"]
+
+
+def is_fork(pid):
+    """The kernel marks a process that has not called exec since its fork (proc(5), PF_FORKNOEXEC)."""
+    return bool(int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[6]) & 0x40)
+
+
+@pytest.mark.parametrize("line", [COMMAND, [Path(sys.executable).with_name("trilith")]], ids=["module", "script"])
+@pytest.mark.parametrize("words", [["--help"], ["status", "nowhere"], ["no-such-command"]], ids=" ".join)
+def test_a_fork_has_the_output_and_the_exit_code_of_an_executed_command(line, words, tmp_path):
+    def outcome(**variables):
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with subprocess.Popen([*line, *words], cwd=tmp_path, env=os.environ | variables, **pipes) as process:
+            return is_fork(process.pid), process.communicate(), process.returncode
+
+    forked, executed = outcome(), outcome(PYTHONFAULTHANDLER="1")
+    assert (forked[0], executed[0], forked[1:]) == (True, False, executed[1:])
+
+
+def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
+    with LocalCluster(patient(folder)) as cluster:
+        killed = cluster.signal("chunk-1", signal.SIGKILL)
+        restarted = cluster.wait_until(lambda: (pid := cluster.pid("chunk-1")) != killed and pid)
+        cluster.wait_until(cluster.all_up)
+        assert all(map(is_fork, (cluster.pid("supervisor"), restarted)))
+
+
+@pytest.mark.real_starts
+def test_the_marker_brings_real_starts_back():
+    with subprocess.Popen([*COMMAND, "--help"], stdout=subprocess.DEVNULL) as process:
+        assert not is_fork(process.pid)
