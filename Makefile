@@ -3,11 +3,12 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
-# One worker for each core of a small machine. With more, the clusters of the tests take the cores from each other.
-WORKERS ?= 2
-PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --durations=10 $(ARGS)
-# What `make test-full` runs. tests/parts.py assigns the tests to the parts.
-PARTS ?= simulated cluster nodes exhaustive models faults long clients tools deploy versions
+# For two cores. Tests wait for timers, elections and repairs much of their time.
+WORKERS ?= 3
+PYTEST = PYTHONHASHSEED=0 $(BIN)/python -m pytest --durations=10 $(ARGS)
+# What `make test-full` runs; all parts by default. tests/parts.py assigns the tests to the parts.
+PARTS ?=
+MINUTES ?= 60
 INSTALLED := $(VENV)/installed
 TOOLS := $(VENV)/installed-tools
 DIR ?= ./data
@@ -20,16 +21,18 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full versions compatibility bench deb site pictures release clean
+.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-tests deb site pictures release clean
 
 help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
 	@echo 'make test       lint, types, and the quick tests'
-	@echo 'make test-slow  the slower tests of security, of the status and of earlier releases'
+	@echo 'make test-slow  the slower tests without real processes'
 	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
-	@echo 'make test-full  all other tests, from where it stopped; PARTS=... chooses among: $(PARTS)'
+	@echo 'make test-full  all other checks, from where it stopped; PARTS=... chooses among those of tests/parts.py'
+	@echo 'make soak MINUTES=60  searches for new faults: fresh seeds, whole sweeps, mutants'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make bench      Trilith beside MinIO, on one folder, three hosts and one machine; MINIO=... chooses rows and options'
+	@echo 'make bench      Trilith beside MinIO, then make bench-tests; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench-tests  the tests that compare costs and speeds'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'
 	@echo 'make site       the manual as a website, in build/site'
@@ -69,17 +72,23 @@ types: setup
 test: setup
 	@$(MAKE) --no-print-directory --jobs 3 lint types test-quick
 
-# These tests wait for timers, elections and repairs much of their time.
-test-quick test-slow test-guarantees: WORKERS = 4
-
 # A fixed hash seed gives sets the same order in each run.
 test-quick test-slow test-guarantees: test-%: setup
-	PYTHONHASHSEED=0 $(PYTEST) --part=$*
+	$(PYTEST) -n $(WORKERS) --part=$*
+
+# Three workers for the tests that wait, and two for those that compute (tests/workers.py).
+test-full: WORKERS = 5
 
 # Two runs may start at once, and only one of them may install.
 test-full:
 	@flock Makefile $(MAKE) --no-print-directory --silent setup
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
+
+# The seeds of the whole product take one core.
+soak: WORKERS = 2
+soak: setup
+	@.ci/packages soak
+	@exec $(BIN)/python -m tests.soak $(MINUTES) --options="-n $(WORKERS) $$ARGS"
 
 versions:
 	@$(MAKE) --no-print-directory test-full PARTS=versions
@@ -92,9 +101,15 @@ bench: setup
 ifeq ($(ARGS),)
 	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
 	@PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos minio $(MINIO)
+	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-tests)
 else
 	$(BIN)/python -P -m chaos bench $(ARGS)
 endif
+
+# One test at a time, on an idle machine. Each prints its figures.
+bench-tests: setup
+	@.ci/packages cluster clients
+	$(PYTEST) -rP --part=bench
 
 deb: setup
 	.ci/deb/build $(BIN)/python dist

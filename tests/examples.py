@@ -1,4 +1,4 @@
-"""The number of examples of property tests: all in `make test-full`, a tenth in `make test`."""
+"""The number of examples of property tests: a tenth in the gate, all in `make test-full` and `make soak`."""
 
 from hypothesis import HealthCheck, settings
 
@@ -6,7 +6,8 @@ ALL = 100
 
 _common = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])  # durations depend on the machine
 settings.register_profile("quick", _common, max_examples=ALL // 10, derandomize=True)  # the same ones each time
-settings.register_profile("thorough", _common, max_examples=ALL)
+settings.register_profile("thorough", _common, max_examples=ALL, derandomize=True)
+settings.register_profile("soak", _common, max_examples=ALL, derandomize=False, database=None)
 
 
 def examples(count: int) -> int:

@@ -1,8 +1,10 @@
-"""Runs `make test-full`: installs what each part needs, runs its tests that have not passed yet, and lists the results.
+"""Runs `make test-full`: installs what the parts need, runs the tests that have not passed, and lists the results.
 
-The results of a commit are in `test-results/COMMIT` of the git folder, which all worktrees share. `PART.jsonl` has the
-result of each test (`tests/results.py`), and `PART.complete` exists if pytest has reached the part's end without an
-error. The results of a changed working tree are not kept.
+All parts share one queue (`tests/workers.py`). Only the part `alone` runs after the others, on one worker.
+
+The results of a commit are in `test-results/COMMIT` of the git folder, which all worktrees share. `results.jsonl` has
+the result of each test (`tests/results.py`), and `PART.progress` says whether pytest has run all tests of the part. The
+results of a changed working tree are not kept.
 """
 
 import argparse
@@ -12,95 +14,102 @@ import shlex
 import subprocess
 import sys
 import tempfile
+import time
 from collections import Counter
 from pathlib import Path
 
-import pytest
+from pytest import ExitCode  # noqa: PT013
 
-from tests.parts import GATE, PARTS
-from tests.results import attempts_in, commit_of, git, latest_in
+from tests.parts import FULL
+from tests.results import attempts_in, commit_of, latest_in, results_folder
 
-FULL = [part for part in PARTS if part not in GATE]
 PASSED, PASSED_WITH_SKIPS = "passed", "passed, with skips"
 
 
-class Part:
-    """A part of the tests, with its results in a folder."""
+class Results:
+    """The results in a folder."""
 
-    def __init__(self, name, folder):
-        self.name = name
-        self.file = folder / f"{name}.jsonl"
-        self._complete = folder / f"{name}.complete"
+    def __init__(self, folder):
+        self._folder = folder
+        self.file = folder / "results.jsonl"
 
-    def counts(self):
-        return Counter(attempt["outcome"] for attempt in latest_in(self.file).values())
+    def note(self, part, progress):
+        (self._folder / f"{part}.progress").write_text(progress)
 
-    def state(self):
-        counts = self.counts()
-        if counts["failed"]:
+    def of(self, part):
+        return [attempt for attempt in latest_in(self.file).values() if attempt["part"] == part]
+
+    def state(self, part):
+        outcomes = {attempt["outcome"] for attempt in self.of(part)}
+        if "failed" in outcomes:
             return "FAILED"
-        if not (self._complete.exists() and counts["passed"]):
-            return "incomplete" if self.file.exists() else "not run"
-        return PASSED_WITH_SKIPS if counts["skipped"] else PASSED
+        if not (file := self._folder / f"{part}.progress").exists():
+            return "not run"
+        if file.read_text() != "complete" or outcomes == {"skipped"}:
+            return "incomplete"
+        return PASSED_WITH_SKIPS if "skipped" in outcomes else PASSED
 
-    def run(self, commit, workers, options):
-        """Run what is left. A second run of the same part waits for the first."""
-        with self.file.open("a") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if self.state() == PASSED:
-                return
-            self._complete.unlink(missing_ok=True)
-            print(f"\nPart {self.name}: {self.counts()['passed']} tests have passed before.", flush=True)
-            is_installed = subprocess.call([".ci/packages", self.name]) == 0
-            line = [sys.executable, "-m", "pytest", f"-n{workers}", "--durations=10", *options, f"--part={self.name}"]
-            code = subprocess.call([*line, f"--results={self.file}", f"--commit={commit or ''}"])
-            if not is_installed:
-                print("The part stays incomplete, because the installation of its programs failed.")
-            elif options or os.environ.get("PYTEST_ADDOPTS"):
-                print("Options may leave tests out, so the part stays incomplete until it runs without any.")
-            elif code in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED) and commit in (None, commit_of(".")):
-                self._complete.touch()
-
-
-def report(parts):
-    """The lines of the summary: each test that was skipped or has ever failed, then each part."""
-    for part in parts:
-        latest = latest_in(part.file)
-        for attempt in attempts_in(part.file):
+    def report(self):
+        """The lines of the summary: each test that was skipped or has ever failed, then each part."""
+        latest = latest_in(self.file)
+        for attempt in attempts_in(self.file):
             if attempt["outcome"] == "failed" and latest[attempt["test"]]["outcome"] != "failed":
                 yield f"failed in an earlier run: {attempt['test']} ({attempt['reason']})"
         for test, attempt in latest.items():
             if attempt["outcome"] != "passed":
                 yield f"{attempt['outcome']}: {test} ({attempt['reason']})"
+        for part in FULL:
+            attempts = self.of(part)
+            counts = [f"{count} {name}" for name, count in sorted(Counter(one["outcome"] for one in attempts).items())]
+            minutes = [f"{sum(one['seconds'] for one in attempts) / 60:.0f} minutes of a worker"] * bool(attempts)
+            yield f"{part:12}{self.state(part):20}{', '.join(counts + minutes)}".rstrip()
+
+
+def run(parts, results, commit, workers, options):
+    """Run what is left of these parts, in one queue."""
+    parts = [part for part in parts if results.state(part) != PASSED]
+    if not parts or commit not in (None, commit_of(".")):
+        return
     for part in parts:
-        counts = ", ".join(f"{count} {outcome}" for outcome, count in sorted(part.counts().items()))
-        yield f"{part.name:12}{part.state():20}{counts}".rstrip()
+        results.note(part, "begun")
+    print(f"\nParts: {', '.join(parts)}", flush=True)
+    installed = [part for part in parts if subprocess.call([".ci/packages", part]) == 0]
+    line = [sys.executable, "-m", "pytest", f"-n{workers}", "--durations=20", *options]
+    line += [*(f"--part={part}" for part in parts), f"--results={results.file}", f"--commit={commit or ''}"]
+    has_ended = subprocess.call(line) in (ExitCode.OK, ExitCode.TESTS_FAILED, ExitCode.NO_TESTS_COLLECTED)
+    if installed != parts:
+        print("A part stays incomplete, because the installation of its programs failed.")
+    if options or os.environ.get("PYTEST_ADDOPTS"):
+        print("Options may leave tests out, so the parts stay incomplete until they run without any.")
+    elif has_ended and commit in (None, commit_of(".")):
+        for part in installed:
+            results.note(part, "complete")
 
 
 def main(arguments=None):
     """Returns 0 only if each chosen part is complete, and none of its tests has failed."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", choices=PARTS)
+    parser.add_argument("parts", nargs="*", choices=FULL)
     parser.add_argument("--workers", default="0")
     parser.add_argument("--options", type=shlex.split, default=[], help="further options of pytest")
     given = parser.parse_args(arguments)
-    chosen, commit = given.parts or FULL, commit_of(".")
+    chosen, commit, began = given.parts or FULL, commit_of("."), time.monotonic()
     with tempfile.TemporaryDirectory() as temporary:
         folder, title = Path(temporary), "The working tree is no commit, so its results are not kept."
         if commit:
-            folder = Path(git(".", "rev-parse", "--git-common-dir"), "test-results", commit).resolve()
-            folder.mkdir(parents=True, exist_ok=True)
+            (folder := results_folder() / commit).mkdir(parents=True, exist_ok=True)
             title = f"The results of this commit are in {folder}."
         print(title, flush=True)
-        parts = {name: Part(name, folder) for name in PARTS if name in (*FULL, *chosen)}
+        results = Results(folder)
         try:
-            for name in chosen:
-                if commit in (None, commit_of(".")):
-                    parts[name].run(commit, given.workers, given.options)
+            with results.file.open("a") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)  # a second run of the commit waits for the first
+                run([part for part in chosen if part != "alone"], results, commit, given.workers, given.options)
+                run([part for part in chosen if part == "alone"], results, commit, 0, given.options)
         except KeyboardInterrupt:
             print("\nInterrupted.")
-        print("", title, *report(parts.values()), sep="\n")
-        return 0 if all(parts[name].state() in (PASSED, PASSED_WITH_SKIPS) for name in chosen) else 1
+        print("", title, *results.report(), f"This run took {(time.monotonic() - began) / 60:.0f} minutes.", sep="\n")
+        return 0 if all(results.state(part) in (PASSED, PASSED_WITH_SKIPS) for part in chosen) else 1
 
 
 if __name__ == "__main__":

@@ -8,8 +8,6 @@ import structlog
 from hypothesis.internal.conjecture import providers
 from werkzeug.routing import Rule
 
-from tests.parts import GATE
-
 _compile_builder = Rule._compile_builder
 
 
@@ -18,9 +16,9 @@ def _compile_builder_at_first_use(_rule: Rule, append_unknown: bool = True):
     return lambda rule, *values, **named: _compile_builder(rule, append_unknown)(rule, *values, **named)
 
 
-def pytest_configure(config) -> None:
-    if config.getoption("part") in GATE:  # Hypothesis would parse all imported modules, to draw from their constants
-        providers._get_local_constants = providers.Constants
+def pytest_configure() -> None:
+    # Hypothesis would parse all imported modules to draw from their constants, so its examples would depend on those.
+    providers._get_local_constants = providers.Constants
     gc.set_threshold(500_000)  # until the tests are collected: imports leave little garbage
     Rule._compile_builder = _compile_builder_at_first_use
     botocore.session.create_loader = cache(botocore.session.create_loader)  # a loader parses each service's model once

@@ -1,38 +1,34 @@
 """The parts of the test suite. Markers and files put each test into one part; `pytest --part=NAME` runs that part.
 
-`make test` runs the part `quick`, `.ci/run` adds `slow` and `guarantees`, and `make test-full` runs all others.
+`make test` runs the part `quick`, `.ci/run` runs all of `GATE`, and `make test-full` all of `FULL`. These are the
+checks: their seeds are fixed. `make soak` searches with fresh seeds, and `make bench` measures speed.
 """
 
 IN_PROCESS = ("quick", "slow")
 
 GATE = (*IN_PROCESS, "guarantees")
-"""The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
+"""The parts that CI runs. None of their tests depends on the speed of the machine."""
 
-PARTS = (
-    *GATE,
-    "simulated",
-    "cluster",
-    "nodes",
-    "exhaustive",
-    "models",
-    "faults",
-    "long",
-    "clients",
-    "tools",
-    "deploy",
-    "versions",
-)
+WAITING = ("deploy", "long", "clients", "tools", "versions", "faults", "cluster", "nodes")
+"""The parts with real processes, which wait much of their time. Those with the longest files come first."""
+
+COMPUTING = ("models", "simulated", "exhaustive")
+"""The parts that keep a core busy, and for which it does not matter when they get it."""
+
+FULL = (*WAITING, *COMPUTING, "alone")
+
+PARTS = (*GATE, *FULL, "soak", "bench")
 
 SIM_SEED = "TRILITH_SIM_SEED"
-"""Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
-and 1 everywhere else."""
-
-FAULTS = "tests/probe/test_chaos.py"
+"""Environment variable: the first seed of the simulators. It is 1, unless `make soak` or the user sets it."""
 
 _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_prometheus", "test_site"))
 
 
 def part_of(test_id, markers):
+    for part in ("bench", "soak", "alone"):
+        if part in markers:
+            return part
     if test_id.startswith("tests/deploy/"):
         return "deploy"
     if "simulated" in markers:
@@ -44,7 +40,7 @@ def part_of(test_id, markers):
     if "clients" in markers:
         return "tools" if test_id.startswith(_TOOLS) else "clients"
     if "long" in markers and "probe" in markers:
-        return "faults" if test_id.startswith(FAULTS) else "long"
+        return "faults" if test_id.startswith("tests/probe/test_chaos.py") else "long"
     if "long" in markers:
         return "models"
     if "probe" in markers:
@@ -52,8 +48,13 @@ def part_of(test_id, markers):
     return "exhaustive" if "exhaustive" in markers else "slow" if "slow" in markers else "quick"
 
 
-def runs_in(part, item):
-    """Whether a part runs the test. The part `exhaustive` repeats the quick property tests, with more examples."""
+def parts_of(item):
+    """The parts that run a test, its own first. `exhaustive` repeats the quick property tests with more examples, and
+    `soak` repeats all tests that draw from the seed."""
     markers = {marker.name for marker in item.iter_markers()}
-    own = part_of(item.nodeid, markers)
-    return own == part or (own in IN_PROCESS and part == "exhaustive" and "hypothesis" in markers)
+    parts = [own := part_of(item.nodeid, markers)]
+    if own in IN_PROCESS and "hypothesis" in markers:
+        parts.append("exhaustive")
+    if own not in ("soak", "bench", "alone") and markers & {"hypothesis", "seeded", "simulated"}:
+        parts.append("soak")
+    return parts

@@ -1,11 +1,10 @@
 """A pytest plugin that keeps the result of each test in a file, and leaves out the tests that the file has as passed.
 
-`tests/full.py` passes `--results FILE`. `--no-skips` turns each skip into a failure.
+`tests/full.py` and `tests/soak.py` pass `--results FILE`. `--no-skips` turns each skip into a failure.
 """
 
 import contextlib
 import json
-import os
 import subprocess
 from pathlib import Path
 
@@ -23,6 +22,11 @@ def git(root, *arguments):
 def commit_of(root):
     """The commit that the working tree equals; None if a file is changed or new."""
     return git(root, "rev-parse", "HEAD") if git(root, "status", "--porcelain", "-unormal") == "" else None
+
+
+def results_folder():
+    """The folder for results, which all worktrees of the repository share."""
+    return Path(git(".", "rev-parse", "--git-common-dir") or "build", "test-results").resolve()
 
 
 def attempts_in(file):
@@ -44,7 +48,8 @@ class Recorder:
 
     def __init__(self, config):
         self._file, self._commit, self._root = config.option.results, config.option.commit, config.rootpath
-        self._reports = {}
+        self._parts = config.option.part or [None]
+        self._reports, self._ended, self._is_collected = {}, 0, True
         self.passed = [test for test, attempt in latest_in(self._file).items() if attempt["outcome"] == "passed"]
 
     @pytest.hookimpl(optionalhook=True)
@@ -57,11 +62,20 @@ class Recorder:
         if report.when not in ("setup", "call"):  # the teardown, or the crash of a worker
             self._record(report.nodeid, self._reports.pop(report.nodeid))
 
+    def pytest_collectreport(self, report):
+        self._is_collected &= not report.failed
+
+    def pytest_sessionfinish(self, session):
+        """With workers, pytest's exit code does not tell a failed test from a run that has left tests out."""
+        if not self._is_collected or self._ended < session.testscollected:
+            session.exitstatus = pytest.ExitCode.INTERRUPTED
+
     def _record(self, test, reports):
+        self._ended += 1
         if self._commit and commit_of(self._root) != self._commit:
             pytest.exit(f"the working tree has changed, so its results are not those of {self._commit}")
         if any(report.failed for report in reports):
-            outcome, reason = "failed", f"TRILITH_SIM_SEED={os.environ.get('TRILITH_SIM_SEED')}"
+            outcome, reason = "failed", _error_of(next(report for report in reports if report.failed))
         elif skips := [report for report in reports if report.skipped]:
             outcome, reason = "skipped", _reason_of(skips[0])
         elif any(report.when == "call" for report in reports):
@@ -69,8 +83,15 @@ class Recorder:
         else:  # --setup-only
             return
         seconds = round(sum(report.duration for report in reports), 2)
+        part = getattr(reports[0], "part", None) or self._parts[0]  # a crashed worker has not named the part
+        result = {"test": test, "part": part, "outcome": outcome, "reason": reason, "seconds": seconds}
         with self._file.open("a") as file:
-            file.write("\n" + json.dumps({"test": test, "outcome": outcome, "reason": reason, "seconds": seconds}))
+            file.write("\n" + json.dumps(result))
+
+
+def _error_of(failure):
+    crash = getattr(failure.longrepr, "reprcrash", None)
+    return (crash.message if crash else str(failure.longrepr)).strip().partition("\n")[0][:200]
 
 
 def _reason_of(skip):
@@ -98,6 +119,7 @@ def pytest_collection_modifyitems(config, items):
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_makereport(item):
     report = yield
+    report.part = getattr(item, "part", None)
     if report.skipped and item.config.option.no_skips:
         report.outcome, report.longrepr = "failed", f"This test may not be skipped: {_reason_of(report)}"
     return report

@@ -1,28 +1,28 @@
-"""`make test-full` continues where it stopped, and calls a part passed only if all its tests ran on the commit."""
+"""`make test-full` continues where it stopped, and calls a part passed only if all its tests ran on the commit.
+`make soak` ends on time, and prints a command that repeats a failure."""
 
+import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests import full
+from tests import full, soak
 from tests.results import git
+from tests.workers import NICENESS
 
 pytestmark = pytest.mark.probe
 
-CONFTEST = """
-pytest_plugins = ["xdist.plugin", "tests.results"]
-
-def pytest_addoption(parser):
-    parser.addoption("--part")
-"""
+CONFTEST = 'pytest_plugins = ["xdist.plugin", "tests.results", "tests.workers"]'
 
 TESTS = """
 import os, pathlib, pytest
 
 exec(os.environ["AT_IMPORT"])
 
+@pytest.mark.probe
 @pytest.mark.parametrize("name", "abc")
 def test(name, request):
     with open(".git/ran", "a") as file:
@@ -56,9 +56,9 @@ def run(tmp_path, monkeypatch, capfd):
         monkeypatch.setenv("IN_B", in_b)
         monkeypatch.setenv("AT_IMPORT", at_import)
         Path(".git/ran").write_text("")
-        code = full.main(["tools", *arguments])
+        code = full.main(["nodes", *arguments])
         run.output = capfd.readouterr().out
-        return code, Path(".git/ran").read_text(), run.output.rpartition("\ntools ")[2][:26].splitlines()[0].strip()
+        return code, Path(".git/ran").read_text(), run.output.rpartition("\nnodes ")[2][:26].splitlines()[0].strip()
 
     return run
 
@@ -115,3 +115,61 @@ def test_ci_counts_a_skip_as_a_failure(run):
     assert run(in_b="pytest.skip('needs root')")[0] == 0
     done = subprocess.run([sys.executable, "-m", "pytest", "--no-skips"], capture_output=True, text=True, check=False)
     assert (done.returncode, "may not be skipped: needs root" in done.stdout) == (1, True)
+
+
+MIXED = """
+import os, pytest
+
+def note(kind):
+    with open(".git/ran", "a") as file:
+        file.write(f"{kind}:{os.nice(0)} ")
+
+@pytest.mark.alone
+def test_alone(): note("alone")
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", range(9))
+def test_computing(number): note("computing")
+
+@pytest.mark.probe
+def test_waiting(): note("waiting")
+
+@pytest.mark.bench
+def test_bench(): note("bench")
+
+@pytest.mark.soak
+def test_soak():
+    assert int(os.environ["TRILITH_SIM_SEED"]) != int(os.environ["BAD_SEED"])
+    if int(os.environ["TRILITH_SIM_SEED"]) > 8:
+        note("soak")
+        os.kill(os.getppid(), 2)
+        __import__("signal").pause()
+"""
+
+
+def test_one_queue_gives_only_computing_tests_a_low_priority_and_runs_those_that_need_the_machine_last(run):
+    Path("test_it.py").write_text(MIXED)
+    code, ran, _ = run("models", "alone", "--workers=3")
+    usual, low = os.nice(0), min(19, os.nice(0) + NICENESS)
+    assert (code, len(ran.split()), ran.split()[-1]) == (0, 11, f"alone:{usual}")
+    assert {f"computing:{low}", f"waiting:{usual}"} <= {*ran.split()}
+
+
+def test_a_soak_goes_on_after_a_failure_and_prints_the_command_that_repeats_it(run, monkeypatch):
+    Path("test_it.py").write_text(MIXED)
+    Path(".venv").symlink_to(sys.prefix)
+    monkeypatch.setenv("BAD_SEED", "8")
+    search = soak.Soak(minutes=10)
+    with pytest.raises(KeyboardInterrupt):  # from the test of seed 9
+        search.run_rounds(7, [])
+    ((_, command),) = search.failures
+    assert search.counts == {"tests passed": 1, "tests failed": 1}
+    assert "1 failed" in subprocess.run(command, shell=True, capture_output=True, text=True, check=False).stdout
+
+
+def test_a_soak_ends_a_test_that_is_still_running_and_reports_no_success_without_a_result(run, monkeypatch, capfd):
+    Path("conftest.py").write_text("import signal; signal.pause()")
+    monkeypatch.setattr(soak.Soak, "search_seeds", lambda *_: None)
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    assert soak.main(["0.02"]) == 1
+    assert "nothing has run to its end" in capfd.readouterr().out

@@ -16,7 +16,8 @@ UNSEEDED = re.compile(
 """The randomness of the system, and the module `random`, whose functions share a generator without a seed."""
 
 ALLOWED = {
-    "conftest.py",  # a fresh seed for the simulator, which the report prints
+    "conftest.py",  # names of folders
+    "soak.py",  # fresh seeds, which the report prints
     "clients/browser/scenario.py",  # names of buckets that several programs create in one cluster
     "clients/scenarios/steps.py",  # the same
     "test_seeded.py",

@@ -1,4 +1,4 @@
-# Runs the parts of `make test-full` side by side. Each part draws fresh seeds, and prints how to repeat them.
+# Runs all checks, and beside them a search with fresh seeds, which prints how to repeat each failure.
 name: Nightly
 
 on:
@@ -10,11 +10,11 @@ permissions:
   contents: read
 
 jobs:
-  part:
+  make:
     strategy:
       fail-fast: false
       matrix:
-        part: [simulated, cluster, nodes, exhaustive, models, faults, long, clients, tools, deploy, versions]
+        target: [test-full, soak]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:
@@ -31,10 +31,10 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make test-full PARTS=${{ matrix.part }}
+      - run: make ${{ matrix.target }} MINUTES=240
       - if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: results-${{ matrix.part }}
+          name: results-${{ matrix.target }}
           path: .git/test-results
           include-hidden-files: true

@@ -5,7 +5,6 @@ import yaml
 from tests.clients.environments import program
 from tests.deploy.debian import ROOT
 from tests.deploy.engine import call
-from tests.full import FULL
 
 WORKFLOWS = ROOT / ".github/workflows"
 
@@ -15,5 +14,6 @@ def test_actionlint_and_shellcheck_pass():
     call(program("actionlint"), *WORKFLOWS.iterdir())
 
 
-def test_each_part_runs_each_night():
-    assert yaml.safe_load((WORKFLOWS / "nightly.yml").read_text())["jobs"]["part"]["strategy"]["matrix"]["part"] == FULL
+def test_all_checks_and_a_soak_run_each_night():
+    job = yaml.safe_load((WORKFLOWS / "nightly.yml").read_text())["jobs"]["make"]
+    assert job["strategy"]["matrix"]["target"] == ["test-full", "soak"]
