@@ -76,15 +76,15 @@ async def serves(server: Edge) -> None:
         assert (await read_answer(stream))[0] == 200
 
 
-SOCKETS, MINUTES = 5000, 10
+SOCKETS = 5000
 WEIGHTS = (9, 1, 9, 1, 1)
 """How many clients begin with each of BEGUN: the server ends most of them within seconds, but the first and the third
 only after `keep_alive_s`."""
 
 
-@pytest.mark.long
 @pytest.mark.probe
-async def test_s26_5000_idle_sockets_for_10_minutes_leave_no_descriptor_and_no_thread(tmp_path: Path) -> None:
+@pytest.mark.parametrize("seconds", [15, pytest.param(600, marks=pytest.mark.soak)])
+async def test_s26_5000_idle_sockets_leave_no_descriptor_and_no_thread(tmp_path: Path, seconds: int) -> None:
     """In an API process. Clients come again when it ends their connection; there are more of them than it accepts."""
     allow_open_files()
     with running(configuration(tmp_path)) as (process, ready, _):
@@ -105,7 +105,7 @@ async def test_s26_5000_idle_sockets_for_10_minutes_leave_no_descriptor_and_no_t
                             pass
                 await trio.sleep(1)
 
-        with trio.move_on_after(MINUTES * 60):
+        with trio.move_on_after(600) as idling:
             async with trio.open_nursery() as nursery:
                 for number in range(SOCKETS):
                     nursery.start_soon(be_idle, number)
@@ -113,6 +113,8 @@ async def test_s26_5000_idle_sockets_for_10_minutes_leave_no_descriptor_and_no_t
                     await trio.sleep(1)
                     assert process.poll() is None
                     most = max(most, descriptors(process.pid))
+                    if most > 4000:  # the seconds count from here, however busy the machine is
+                        idling.deadline = min(idling.deadline, trio.current_time() + seconds)
         assert most > 4000, "they were connected"
         with trio.move_on_after(30):
             await until(lambda: descriptors(process.pid) <= files and threads(process.pid) <= workers)

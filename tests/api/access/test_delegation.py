@@ -58,7 +58,7 @@ def test_a_session_may_do_nothing_that_its_parent_may_not():
     check(range(200))
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_no_session_of_3_000_may_do_what_its_parent_may_not():
     check(range(1_000_000, 1_003_000))
 

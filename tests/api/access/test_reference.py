@@ -49,7 +49,8 @@ def test_decisions_are_those_of_the_reference():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.sample("0", rest="soak")
+@pytest.mark.parametrize("part", range(10))
 def test_100_000_decisions_are_those_of_the_reference(part):
-    for seed in range(part * 2_500, (part + 1) * 2_500):
+    for seed in range(part * 1000, (part + 1) * 1000):
         compare(1_000_000 + seed)

@@ -77,7 +77,7 @@ def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(siz
         read(Frames.of(5000, [len(stored)]), stored, 0, 5000, Random(1))
 
 
-@pytest.mark.parametrize("rounds", [500, pytest.param(100_000, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("rounds", [500, pytest.param(100_000, marks=pytest.mark.soak)])
 def test_damaged_frames_and_lengths_give_the_content_or_an_error(rounds):
     content = (LOGS[:900] * 300)[: FRAME_BYTES + 5000]
     (frames, stored), random, refused = compressed(content), Random(rounds), 0

@@ -55,7 +55,7 @@ async def read_until_error(o, found, start, stop):
 
 
 @pytest.mark.parametrize("scheme", ZONES, ids=str)
-@pytest.mark.parametrize("each", [2, pytest.param(None, marks=pytest.mark.exhaustive)], ids=["some", "all"])
+@pytest.mark.parametrize("each", [8, pytest.param(None, marks=pytest.mark.soak)], ids=["some", "all"])
 @pytest.mark.exhaustive
 async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tmp_path, monkeypatch, scheme, each):
     monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)  # a quarantine would race with the next pattern

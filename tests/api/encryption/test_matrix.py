@@ -91,8 +91,9 @@ async def test_what_is_written_is_read(mode, sizes):
             await check_reads(store, "k", mode, cut(data), is_multipart=True)
 
 
-@pairs
+@pytest.mark.sample("kms-customer-all", "s3-s3-all", every=2, rest="soak")
 @sizes(17, BLOCK_BYTES + 1)
+@pairs
 @pytest.mark.exhaustive
 async def test_what_is_copied_is_read(origin, mode, sizes):
     async with running_store() as store:

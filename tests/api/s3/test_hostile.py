@@ -160,6 +160,8 @@ async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, operatio
         await each_parameter(s3, ask, parameters_of(operation), QUERY_STATES)
         await each_header(s3, ask, understood(operation), STATES)
         await each_body(s3, ask)
+        await each_parameter(s3, ask, parameters_of(operation), MORE_QUERY_STATES)
+        await each_header(s3, ask, understood(operation), MORE_STATES)
 
 
 @pytest.mark.exhaustive
@@ -282,6 +284,7 @@ async def test_each_method_responds_on_unusual_paths(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.sample("PutObject", "GetObject", every=40, rest="soak")
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: operation.name)
 async def test_s24_each_operation_responds_to_all_headers_with_any_value(tmp_path: Path, operation: Operation) -> None:
     names = dict.fromkeys((*UNDERSTOOD, *COMMON_HEADERS, *REFUSED, *UNKNOWN))

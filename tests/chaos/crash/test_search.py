@@ -77,12 +77,15 @@ def test_an_acknowledged_entry_requires_its_term_and_the_vote_in_it(found: Found
 
 
 @pytest.mark.long
-def test_all_crash_states_of_200_operations_open_with_everything_acknowledged() -> None:
+@pytest.mark.parametrize(("states_max", "distinct"), [(150, 75), pytest.param(None, 3000, marks=pytest.mark.soak)])
+def test_crash_states_of_200_operations_open_with_everything_acknowledged(
+    states_max: int | None, distinct: int
+) -> None:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
         recorded = Recording(Path(folder), 200)
         recorded.make()
-        report = crash_states.search(recorded, subsets=4, seed=11, states_max=None, say=lambda text: None)
+        report = crash_states.search(recorded, subsets=4, seed=11, states_max=states_max, say=lambda text: None)
     assert report.violations == []
-    assert report.distinct > 3000
+    assert report.distinct > distinct
     assert report.calls["rename"] > 1  # segments were created,
     assert report.calls["unlink"] > 0  # and deleted

@@ -13,6 +13,7 @@ from tests.parts import SIM_SEED
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
     tally = campaign.run([first], simulate_bucket_snapshots, operations=100, echo=click.echo)
@@ -21,9 +22,10 @@ def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
 
 
 @pytest.mark.exhaustive
-def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds():
+@pytest.mark.parametrize("seeds", [3, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
+def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
-    ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + 9}"])
+    ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     applied = (f"{name} applied" for name in ("Transact", "RenameObject", "TendSnapshots", "EraseKey", "Rewrite"))
     for event in (*applied, "reads of a time", "reads of a snapshot", "jobs done: restore", "jobs done: clone"):

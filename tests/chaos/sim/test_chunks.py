@@ -26,6 +26,7 @@ def simulate_shortly(seed: int, transcript: Transcript) -> Outcome:
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
     first = int(os.environ[SIM_SEED])
     tally = campaign.run(range(first, first + 1), simulate_shortly, echo=click.echo)
@@ -35,6 +36,7 @@ def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_no_stripe_is_lost_or_leaked_by_a_fresh_seed() -> None:
     outcome = simulate(int(os.environ[SIM_SEED]), operations=300, coded=True)
     assert not outcome.broken
@@ -42,12 +44,15 @@ def test_no_stripe_is_lost_or_leaked_by_a_fresh_seed() -> None:
 
 
 @pytest.mark.exhaustive
-def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
+@pytest.mark.seeded
+@pytest.mark.parametrize("operations", [1000, pytest.param(3000, marks=pytest.mark.soak)])
+def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds(operations: int) -> None:
     first = int(os.environ[SIM_SEED]) + 1
-    command = [sys.executable, "-P", "-m", "chaos", "chunks", "--seeds", f"{first}-{first + 2}", "--operations", "3000"]
+    options = [f"--seeds={first}-{first + 2}", f"--operations={operations}"]
+    command = [sys.executable, "-P", "-m", "chaos", "chunks", *options]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert "9000 operations" in ended.stdout
+    assert f"{3 * operations} operations" in ended.stdout
 
 
 @pytest.mark.exhaustive

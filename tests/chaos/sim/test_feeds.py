@@ -1,4 +1,4 @@
-"""The simulator of change feeds: no seed loses or reorders a change, and each planted fault is found."""
+"""The simulator of change feeds: no seed loses or reorders a change."""
 
 import os
 
@@ -8,13 +8,12 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import campaign
-from chaos.sim.mutants import search
 from chaos.sim.simulate_feeds import simulate
-from tests.chaos.sim.mutant_lists import mutants_of
 from tests.parts import SIM_SEED
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
     first = int(os.environ[SIM_SEED])
     seeds = range(first, first + 2)
@@ -24,14 +23,9 @@ def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
 
 
 @pytest.mark.exhaustive
-def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds():
+@pytest.mark.parametrize("seeds", [4, pytest.param(30, marks=[pytest.mark.soak, pytest.mark.seeded])])
+def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 2
-    ended = CliRunner().invoke(main, ["feeds", "--seeds", f"{first}-{first + 29}"])
+    ended = CliRunner().invoke(main, ["feeds", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "gaps" in ended.output
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", mutants_of("feeds"), ids=lambda mutant: mutant.name)
-def test_a_planted_fault_of_a_feed_is_found(mutant):
-    assert search.run(mutant, range(20)).invariant in ("feed", "order", "delivery")

@@ -1,4 +1,4 @@
-"""Garbage collection keeps pace in the simulator, and the simulator finds the absence of each rule."""
+"""Garbage collection keeps pace in the simulator."""
 
 from types import SimpleNamespace
 
@@ -10,7 +10,6 @@ from api.steward import garbage_backlog, orphans
 from chaos.sim.garbage import overwrites, scenarios
 from chaos.sim.garbage.scenarios import make_garbage
 from cluster.limits import Timings
-from tests.chaos.sim.mutant_lists import mutants_of
 
 DAY_S = 86_400
 
@@ -21,15 +20,8 @@ def test_a_scenario_violates_nothing(scenario):
     assert scenarios.simulate(0, scenario=scenario).broken == ""
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("mutant", mutants_of("garbage"), ids=lambda mutant: mutant.name)
-def test_a_planted_fault_is_found_by_its_scenario(mutant):
-    with mutant.planted():
-        broken = mutant.simulate(0).broken
-    assert broken.startswith(("pace", "memory", "needless work", "dangling reference", "lost holder"))
-
-
 @pytest.mark.long
+@pytest.mark.sample("86400-3600-1", "20-2-4096", rest="soak")
 @pytest.mark.parametrize(
     ("seconds", "horizon_s", "shards"), [(DAY_S, 3600, 1), (DAY_S, 3600, 10), (20, 2, 4096), (200, 20, 4096)]
 )

@@ -1,4 +1,4 @@
-"""The simulator of lifecycle: no seed expires anything early or under lock, and each planted fault is found."""
+"""The simulator of lifecycle: no seed expires anything early or under lock."""
 
 import os
 
@@ -8,12 +8,11 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import campaign
-from chaos.sim.mutants import search
 from chaos.sim.simulate_lifecycle import simulate
-from tests.chaos.sim.mutant_lists import mutants_of
 from tests.parts import SIM_SEED
 
 
+@pytest.mark.seeded
 @pytest.mark.sample("1")
 @pytest.mark.parametrize("seeds", [1, 2])
 def test_nothing_expires_early_in_fresh_seeds(seeds):
@@ -30,20 +29,9 @@ def test_a_marker_makes_an_old_version_due_within_the_same_command():
 
 
 @pytest.mark.exhaustive
-def test_nothing_expires_early_in_many_fresh_seeds():
+@pytest.mark.parametrize("seeds", [4, pytest.param(40, marks=[pytest.mark.soak, pytest.mark.seeded])])
+def test_nothing_expires_early_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 2
-    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", f"{first}-{first + 39}"])
+    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "restart under a wrong clock" in ended.output
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", mutants_of("lifecycle"), ids=lambda mutant: mutant.name)
-def test_a_planted_fault_of_a_check_of_expiry_is_found(mutant):
-    assert search.run(mutant, range(40)).invariant in ("never early", "lock")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", mutants_of("locks"), ids=lambda mutant: mutant.name)
-def test_a_planted_fault_of_a_check_of_object_lock_is_found(mutant):
-    assert search.run(mutant, range(40)).invariant == "lock"

@@ -1,5 +1,7 @@
 """The simulator finds faults planted in the product's code, and those of the unguarded library."""
 
+import os
+import warnings
 from pathlib import Path
 
 import pytest
@@ -15,16 +17,9 @@ from chaos.sim.mutants import search
 from chaos.sim.mutants.mutant import MUTANTS, Mutant
 from chaos.sim.oracle.invariants import Violation
 from chaos.sim.unguarded import cluster
+from tests.chaos.sim.mutant_findings import LAST_SEEDS, invariants_of, seeds_of
 from tests.chaos.sim.scripted import Restart, StaleReader, play
-
-FOUND_FAST = (
-    "truncates what matches",
-    "acks without term",
-    "acks before the sync",
-    "forgets results",
-    "forgets its vote",
-)
-"""Random faults find these within few seeds."""
+from tests.parts import SIM_SEED
 
 FOUND_BY_SCENARIO = [
     ("truncates what matches", FigureEight, 3.0, "log matching"),
@@ -42,8 +37,33 @@ FOUND_BY_SCENARIO = [
 """A mutant, the scenario that exposes it with any seed, the timeout of the clients, and the violated invariant."""
 
 
+each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("always:The mutant:UserWarning")
+@each_mutant
+def test_each_planted_fault_is_found(mutant: Mutant) -> None:
+    found = search.run(mutant, seeds_of(mutant))
+    assert found.invariant, f"not found in {found.tried} seeds"
+    assert found.invariant in (invariants_of(mutant) or [found.invariant]), found
+    if found.tried > 1:
+        advice = f'Put `"{mutant.name}": {found.seed},` into LAST_SEEDS of tests/chaos/sim/mutant_findings.py.'
+        warnings.warn(f"The mutant needed {found.tried} seeds. {advice}", stacklevel=1)
+
+
+@pytest.mark.soak
+@pytest.mark.seeded
+@each_mutant
+def test_each_planted_fault_is_found_from_fresh_seeds(mutant: Mutant) -> None:
+    """If one seed in 200 finds a mutant, 2,000 seeds miss it once in 22,000 searches."""
+    first = int(os.environ[SIM_SEED])
+    assert search.run(mutant, range(first, first + 10 * search.SEEDS)).invariant
+
+
 def test_mutants_have_unique_names_and_restore_the_code() -> None:
     assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS) >= 12
+    assert LAST_SEEDS.keys() <= {mutant.name for mutant in MUTANTS}
     for mutant in MUTANTS:
         places = [(mutant.owner, mutant.attribute), *((owner, attribute) for owner, attribute, _ in mutant.also)]
         original = [vars(owner)[attribute] for owner, attribute in places]
@@ -59,19 +79,6 @@ def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, tim
     (mutant,) = search.named([name])
     with mutant.planted(), pytest.raises(Violation, match=f"^{invariant}: "):
         play(scenario, 1, timeout_s)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("name", FOUND_FAST)
-def test_a_planted_fault_is_found_within_20_seeds(name: str) -> None:
-    (mutant,) = search.named([name])
-    assert search.run(mutant, range(20)).invariant
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_each_planted_fault_is_found_within_200_seeds(mutant: Mutant) -> None:
-    assert search.run(mutant, range(search.SEEDS)).invariant
 
 
 @pytest.mark.exhaustive

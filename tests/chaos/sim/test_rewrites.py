@@ -14,6 +14,7 @@ from tests.parts import SIM_SEED
 
 
 @pytest.mark.slow
+@pytest.mark.seeded
 def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
     first = int(os.environ[SIM_SEED])
     tally = campaign.run([first], simulate, operations=150, echo=click.echo)
@@ -22,9 +23,10 @@ def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
 
 
 @pytest.mark.exhaustive
-def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
+@pytest.mark.parametrize("seeds", [3, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
+def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
-    ended = CliRunner().invoke(main, ["rewrites", "--seeds", f"{first}-{first + 9}"])
+    ended = CliRunner().invoke(main, ["rewrites", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
     assert "Rewrite applied" in ended.output
     assert "transitions" in ended.output

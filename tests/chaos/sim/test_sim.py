@@ -6,7 +6,6 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-import click
 import msgspec
 import pytest
 from click.testing import CliRunner
@@ -78,20 +77,14 @@ def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
 
 
 @pytest.mark.exhaustive
-def test_no_invariant_is_violated_by_a_few_fresh_seeds() -> None:
+@pytest.mark.seeded
+@pytest.mark.parametrize("seeds", [20, pytest.param(200, marks=pytest.mark.soak)])
+def test_no_invariant_is_violated_by_fresh_seeds(seeds: int) -> None:
     first = int(os.environ[SIM_SEED])
-    tally = run(range(first, first + 5), until=float("inf"), seconds=FAULTS_S, echo=click.echo)
-    assert tally.broken == {}
-    assert tally.seeds == 5
-
-
-@pytest.mark.exhaustive
-def test_no_invariant_is_violated_by_200_fresh_seeds() -> None:
-    first = int(os.environ[SIM_SEED]) + 5
-    command = [sys.executable, "-P", "-m", "chaos", "sim", "--seeds", f"{first}-{first + 199}", "--jobs", "2"]
+    command = [sys.executable, "-P", "-m", "chaos", "sim", f"--seeds={first}-{first + seeds - 1}", "--jobs=2"]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout
-    assert "200 seeds" in ended.stdout
+    assert f"{seeds} seeds" in ended.stdout
 
 
 @pytest.mark.usefixtures("three_members")

@@ -7,9 +7,8 @@ import pytest
 from chaos.sim.simulate_voters import simulate
 
 
-@pytest.mark.parametrize(
-    "seeds", [pytest.param(range(8), marks=pytest.mark.exhaustive), pytest.param(range(8, 100), marks=pytest.mark.long)]
-)
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 100), marks=pytest.mark.soak)])
 def test_the_invariants_hold_while_members_change(seeds: range) -> None:
     counts: Counter[str] = Counter()
     for seed in seeds:

@@ -42,6 +42,8 @@ def test_three_hosts_survive_the_loss_of_all_power():
 
 
 @pytest.mark.long
+@pytest.mark.seeded
+@pytest.mark.sample(every=7, rest="soak")
 @pytest.mark.parametrize("number", range(3, 24))
 def test_a_fresh_seed_passes(number):
     ((request, result),) = simulate([Request(int(os.environ[SIM_SEED]) + number)])
@@ -49,6 +51,7 @@ def test_a_fresh_seed_passes(number):
 
 
 @pytest.mark.exhaustive
+@pytest.mark.seeded
 def test_fresh_seeds_of_all_layouts_pass_and_repeat_in_another_process():
     requests = [Request(int(os.environ[SIM_SEED]) + number) for number in range(3)]
     first, again = dict(simulate(requests)), dict(simulate(reversed(requests)))

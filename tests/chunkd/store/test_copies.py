@@ -38,6 +38,7 @@ def history(root, random):
             assert store.compaction.usage().compactions
 
 
+@pytest.mark.sample(every=8, rest="soak")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(1, 30))])
 def test_files_of_different_times_have_all_unchanged_chunks(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(pack_writer, "PACK_BYTES_MAX", 64 * KIB)

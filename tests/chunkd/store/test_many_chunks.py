@@ -39,7 +39,7 @@ print((resident() - before) / table.count)
 """
 
 
-@pytest.mark.parametrize("millions", [1, 10])
+@pytest.mark.parametrize("millions", [1, pytest.param(10, marks=pytest.mark.soak)])
 def test_a_chunk_takes_at_most_64_bytes_of_memory(millions):
     per_chunk = float(subprocess.check_output([sys.executable, "-c", FILL_TABLE, str(millions * 10**6)]))
     print(f"{millions} million chunks: {per_chunk:.1f} bytes each")
@@ -79,7 +79,7 @@ def fill(root: Path, count: int, kind: str):
     return name
 
 
-@pytest.mark.parametrize("count", [1000, 100_000, 1_000_000])
+@pytest.mark.parametrize("count", [1000, 100_000, pytest.param(1_000_000, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("kind", ["packs", "files"])
 def test_neither_the_first_requests_nor_a_listing_read_more_on_a_larger_disk(tmp_path, kind, count):
     name, disk = fill(tmp_path, count, kind), Counted()

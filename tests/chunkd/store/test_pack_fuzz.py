@@ -52,7 +52,9 @@ def readable(store, contents):
     return good
 
 
-@pytest.mark.parametrize("rounds", [4, pytest.param(300, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize(
+    "rounds", [4, pytest.param(40, marks=pytest.mark.exhaustive), pytest.param(300, marks=pytest.mark.soak)]
+)
 @pytest.mark.parametrize("pattern", ["*.pack", "*.index", "*.log", "table", "*"])
 def test_damaged_files_cost_only_the_records_that_were_changed(tmp_path, monkeypatch, pattern, rounds):
     monkeypatch.setattr(packs, "SAVE_CHANGES_MIN", 1)

@@ -142,6 +142,7 @@ def test_a_crash_after_any_call_loses_nothing(tmp_path):
 
 
 @pytest.mark.exhaustive
+@pytest.mark.sample(every=7, rest="soak")
 @pytest.mark.parametrize("seed", range(10, 30))
 def test_many_crash_states_lose_nothing(tmp_path, seed):
     Run(tmp_path, seed, states=2).run(150)

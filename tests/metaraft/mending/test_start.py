@@ -41,7 +41,9 @@ def newest_segment(history, member="meta-1"):
     return max(history.root.glob(f"{member}/journal/*.segment"))
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "rounds", [1, pytest.param(3, marks=pytest.mark.long), pytest.param(20, marks=pytest.mark.soak)]
+)
 @pytest.mark.parametrize("kind", ["flipped", "zeroed", "cut", "deleted"])
 def test_damage_to_any_one_file_loses_nothing(kind, rounds):
     with history_of() as history:
@@ -182,7 +184,9 @@ def test_damage_that_keeps_returning_ends_the_restarts():
 
 
 @pytest.mark.parametrize("members", [1, 3])
-@pytest.mark.parametrize("copies", [3, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "copies", [3, pytest.param(8, marks=pytest.mark.long), pytest.param(100, marks=pytest.mark.soak)]
+)
 def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, copies, tmp_path):
     with history_of(members) as history:
         began, times = history.index, [history.files()]

@@ -38,6 +38,7 @@ def test_invariants_hold_under_faults(size: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.sample("0-3", "0-5", rest="soak")
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("decade", range(20))
 def test_invariants_hold_under_faults_for_hundreds_of_seeds(size: int, decade: int) -> None:

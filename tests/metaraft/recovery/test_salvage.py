@@ -104,7 +104,14 @@ def test_nothing_is_lost_while_anything_still_has_it(history, tmp_path, case):
     assert (findings, rows.set_hash) == ([], history.rows.set_hash)
 
 
-@pytest.mark.parametrize("seeds", [[272, *range(10)], pytest.param(range(10, 400), marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        [272, *range(10)],
+        pytest.param(range(10, 80), marks=pytest.mark.exhaustive),
+        pytest.param(range(80, 400), marks=pytest.mark.soak),
+    ],
+)
 def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_path, seeds):
     """In seed 272, a newer copy without a tree has the results of commands that the log must still apply."""
     for seed in seeds:

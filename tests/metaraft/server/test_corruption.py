@@ -166,19 +166,14 @@ def rot(original: Original, folder: Path, count: int, seed: int) -> Counter[str]
     return counts
 
 
-def test_corruption_in_some_tens_of_places_is_detected_or_harmless(original: Original, tmp_path: Path) -> None:
-    counts = rot(original, tmp_path / "m", 60, 1)
+@pytest.mark.parametrize(
+    ("places", "seed", "noticed"), [(60, 1, 20), pytest.param(500, 2, 200, marks=pytest.mark.soak)]
+)
+def test_corruption_in_many_places_is_detected_or_harmless(original, tmp_path, places, seed, noticed) -> None:
+    counts = rot(original, tmp_path / "m", places, seed)
     assert counts.keys() - {"died"} == {"noticed", "harmless"}, counts
     assert counts["died"] <= counts["noticed"] // 10, counts
-    assert counts["noticed"] > 20, counts
-
-
-@pytest.mark.long
-def test_corruption_in_500_places_is_detected_or_harmless(original: Original, tmp_path: Path) -> None:
-    counts = rot(original, tmp_path / "m", 500, 2)
-    assert counts.keys() - {"died"} == {"noticed", "harmless"}, counts
-    assert counts["died"] <= counts["noticed"] // 10, counts
-    assert counts["noticed"] > 200, counts
+    assert counts["noticed"] > noticed, counts
 
 
 def test_a_missing_file_is_detected(original: Original, tmp_path: Path) -> None:

@@ -97,7 +97,7 @@ def test_a_damaged_document_is_refused_or_a_policy(seeds):
     assert check(range(seeds)) > seeds // 10
 
 
-@pytest.mark.long
+@pytest.mark.soak
 def test_100_000_damaged_documents_are_refused_or_policies():
     check(range(1_000_000, 1_100_000))
 

@@ -229,7 +229,7 @@ def test_requests_signed_by_botocore_are_accepted_and_changed_ones_refused(mecha
     compare(mechanism, 1, 500)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 def test_ten_thousand_requests_signed_by_botocore(mechanism: str) -> None:
     compare(mechanism, 2, 2500)

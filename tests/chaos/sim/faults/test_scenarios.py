@@ -22,7 +22,8 @@ from tests.parts import SIM_SEED
 SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot, Reelection, SlowLeader, StaleReads)
 
 
-@pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.exhaustive)])
+@pytest.mark.seeded
+@pytest.mark.parametrize("seeds", [2, pytest.param(20, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("scenario", SCENARIOS)
 @pytest.mark.exhaustive
 def test_a_scenario_succeeds_on_a_prepared_cluster_and_violates_nothing(scenario: type[Scenario], seeds: int) -> None:

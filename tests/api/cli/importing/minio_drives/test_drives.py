@@ -325,7 +325,11 @@ def test_the_configuration_becomes_variables(four):
 
 @pytest.mark.parametrize(
     ("layout", "cases"),
-    [("fs", 60), *(pytest.param(one, 2000, marks=pytest.mark.exhaustive) for one in ("fs", "one", "four"))],
+    [
+        ("fs", 60),
+        *(pytest.param(one, 300, marks=pytest.mark.exhaustive) for one in ("fs", "one", "four")),
+        *(pytest.param(one, 2000, marks=pytest.mark.soak) for one in ("fs", "one", "four")),
+    ],
 )
 async def test_damage_never_changes_a_result_unreported(four, plain_files, layout, cases):
     drives = {"fs": [plain_files], "one": [plain_files.with_name("d1")], "four": four}[layout]
