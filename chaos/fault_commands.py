@@ -20,7 +20,7 @@ from chaos.combined import run as combined
 from chaos.crash.search import Recording, search
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import Fault
-from chaos.faults.schedule import Extent, RunOptions
+from chaos.faults.harness import Extent, RunOptions
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load import run_log
 from chaos.load.run_log import Run
@@ -267,8 +267,8 @@ def run_all(
     wipe       the disk of a chunk daemon is emptied, and replaced
     node       a chunk daemon is added, then one is drained and removed
     """
-    options = RunOptions(seed=drawn_seed(seed), clients=clients, say=say)
-    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, interval, **options))
+    options = RunOptions(seed=drawn_seed(seed), clients=clients, interval_s=interval, say=say)
+    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
 
 
 @click.command()

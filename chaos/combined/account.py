@@ -23,7 +23,7 @@ AROUND_S = 10.0
 
 def write(folder: Path, site: Site, began: float) -> None:
     """Write history and account into a folder. `began`: the start of the faults on the clock of the history."""
-    history, run = site.context.load.history, site.context.run
+    history, run = site.harness.load.history, site.harness.run
     record = {"began": began, "seed": run.seed, "faults": site.faults, "operations": history.operations}
     (folder / HISTORY_FILE).write_bytes(msgspec.json.encode(record))
     faults = f" --faults {run.target}" if run.command == "run" else ""

@@ -1,23 +1,16 @@
 """What must be true after the faults: the cluster is whole again, and all its records agree."""
 
-from typing import Any
-
-import msgspec
 import trio
 
-from api.client.endpoint import Access
 from api.client.paths import bucket_path
-from api.native.schema import ObjectPage
 from chaos.combined.site import Site
-from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.load.reading import get_json, list_objects
 
 RECOVERED_S_MAX = 300.0
 """How long the cluster may take to repair everything: several rounds of the steward
 (`api.steward.repair.reconciler`)."""
 
 _ATTEMPTS = 20
-
-_decode_page = msgspec.json.Decoder(ObjectPage).decode
 
 
 async def wait_recovered(site: Site) -> None:
@@ -28,7 +21,7 @@ async def wait_recovered(site: Site) -> None:
     with trio.move_on_after(RECOVERED_S_MAX):
         while missing := await _missing(site):  # noqa: ASYNC110 - the state of other processes
             await trio.sleep(0.5)
-        site.context.run.sample("recovered_s", trio.current_time() - began)
+        site.harness.run.sample("recovered_s", trio.current_time() - began)
         return
     site.violation(f"not recovered {RECOVERED_S_MAX:.0f} s after the faults: {missing}")
 
@@ -36,7 +29,7 @@ async def wait_recovered(site: Site) -> None:
 async def _missing(site: Site) -> str:
     """What is not as it should be, if anything."""
     for number in range(len(site.roles.config.api)):
-        status = await _get(site.roles.access(operator=True, api=number), "/status")
+        status = await get_json(site.roles.access(operator=True, api=number), "/status")
         if status is None:
             return f"API {number + 1} has no status"
         if status["state"] != "ok":
@@ -49,13 +42,13 @@ async def _missing(site: Site) -> str:
 
 async def compare_usage(site: Site) -> None:
     """Without load: compare the bucket's usage with a listing of all its objects, and that with the history."""
-    access, load = site.roles.access(), site.context.load
+    access, load = site.roles.access(), site.harness.load
     path = bucket_path(load.bucket)
     for _ in range(_ATTEMPTS):
-        before = await _get(access, path)
+        before = await get_json(access, path)
         began = trio.current_time()
-        objects = await _list_all(access, f"{path}/objects")
-        if before is None or objects is None or before != await _get(access, path):
+        objects = await list_objects(access, load.bucket)
+        if before is None or objects is None or before != await get_json(access, path):
             await trio.sleep(0.5)
             continue
         load.record_listing(began, {entry.key: entry.etag for entry in objects})
@@ -67,28 +60,3 @@ async def compare_usage(site: Site) -> None:
             )
         return
     site.violation("usage and listing were not read, or did not stay equal without load")
-
-
-async def _list_all(access: Access, path: str) -> list[Any] | None:
-    objects: list[Any] = []
-    cursor: str | None = ""
-    while cursor is not None:
-        found = await _get(access, f"{path}?cursor={cursor}" if cursor else path)
-        if found is None:
-            return None
-        page = msgspec.convert(found, ObjectPage)
-        objects += page.objects
-        cursor = page.cursor
-    return objects
-
-
-async def _get(access: Access, path: str) -> dict[str, Any] | None:
-    """A JSON response; None without a success."""
-    connection = Connection(access)
-    try:
-        response = await connection.request("GET", path)
-    except ConnectionFailed:
-        return None
-    finally:
-        connection.close_nowait()
-    return msgspec.json.decode(response.body) if response.status == 200 else None

@@ -1,4 +1,4 @@
-"""Faults of processes, links, clocks and disks that lose no data. Each is undone before its function returns.
+"""Chooses the targets of the faults that lose no data. Each fault is undone before its function returns.
 
 A function gets the site and a random source of its own, and returns without a fault if nothing is idle that could have
 it.
@@ -11,9 +11,9 @@ from random import Random
 import trio
 
 from chaos.combined.site import ABSENT_AFTER_S, Site, poll
-from chaos.faults.clocks import JUMPS_S
 from chaos.faults.disk_errors import fail_calls
-from chaos.faults.partitions import SLOW
+from chaos.faults.harness import JUMPS_S
+from chaos.harness.network import BREAKS, SLOW, Change, hold_one_way
 from chaos.harness.proxy import Proxy
 from cluster.exit_codes import RoleExit
 
@@ -35,16 +35,14 @@ async def kill(site: Site, rng: Random) -> None:
     names = site.victims()
     victims = [rng.choice(names)] if names else []
     down_s = rng.uniform(0, 2)
-    if rng.random() < ALL_MEMBERS_SHARE and {*site.network.members} <= {*names}:
-        victims = site.network.members
+    if rng.random() < ALL_MEMBERS_SHARE and {*site.roles.members} <= {*names}:
+        victims = site.roles.members
     if victims and victims[0] in site.daemons and rng.random() < ABSENT_SHARE:
         down_s += ABSENT_AFTER_S
     if victims:
         with site.fault("kill", ", ".join(victims), victims):
-            for name in victims:
-                site.signal(name, signal.SIGKILL)
-            await trio.sleep(down_s)
-            await site.restart(*victims)
+            async with site.harness.killed(victims):
+                await trio.sleep(down_s)
 
 
 async def pause(site: Site, rng: Random) -> None:
@@ -53,49 +51,32 @@ async def pause(site: Site, rng: Random) -> None:
     seconds = rng.uniform(0.3, 4)
     if names:
         name = rng.choice(names)
-        with site.fault("pause", name, [name]):
-            site.signal(name, signal.SIGSTOP)
-            try:
-                await trio.sleep(seconds)
-            finally:
-                site.signal(name, signal.SIGCONT)
+        with site.fault("pause", name, [name]), site.harness.paused(name):
+            await trio.sleep(seconds)
 
 
 async def partition(site: Site, rng: Random) -> None:
     """Cut a member off from the others, and perhaps from the APIs, or a chunk daemon from the APIs."""
-    apis = [api.name for api in site.roles.config.api]
-    members = site.network.members
+    members = site.roles.members
     names = [name for name in site.victims() if name in members or name in site.daemons]
     if not names:
         return
     name = rng.choice(names)
-    others = [other for other in members if other != name] if name in members else apis
-    if name in members and rng.random() < 0.5:
-        others += apis
-    links = site.idle(site.network.between([name], others))
-    how, begin = rng.choice((("held", Proxy.hold), ("cut", Proxy.cut), ("held one way", _hold_one_way)))
+    links = site.idle(site.roles.links_of(name, with_apis=name not in members or rng.random() < 0.5))
+    how, begin = rng.choice([*BREAKS.items(), ("held one way", hold_one_way)])
     await _change_links(site, "partition", f"links of {name} {how}", links, begin, rng.uniform(1, 5), name)
-
-
-def _hold_one_way(link: Proxy) -> None:
-    link.forward.hold()
 
 
 async def slow(site: Site, rng: Random) -> None:
     """Delay or throttle a third of all links."""
     nodes = [node.name for node in site.roles.config.nodes]
-    links = [link for link in site.idle(site.network.between(nodes, nodes)) if rng.random() < 1 / 3]
-    what, delay_s, bytes_per_s = rng.choice(SLOW)
-
-    def begin(link: Proxy) -> None:
-        for flow in (link.forward, link.back):
-            flow.delay_s, flow.bytes_per_s = delay_s, bytes_per_s
-
+    links = [link for link in site.idle(site.roles.between(nodes, nodes)) if rng.random() < 1 / 3]
+    what, begin = rng.choice([*SLOW.items()])
     await _change_links(site, "slow", f"{len(links)} links with {what}", links, begin, rng.uniform(1, 6))
 
 
 async def _change_links(
-    site: Site, kind: str, what: str, links: list[Proxy], begin: Callable[[Proxy], None], seconds: float, *out: str
+    site: Site, kind: str, what: str, links: list[Proxy], begin: Change, seconds: float, *out: str
 ) -> None:
     """`out`: a process that nobody can reach meanwhile."""
     if links:
@@ -109,19 +90,19 @@ async def _change_links(
 
 async def clock(site: Site, rng: Random) -> None:
     """Set a member's wall clock wrong for some seconds."""
-    names = [name for name in site.clocks if site.idle([f"clock of {name}"])]
+    names = [name for name in site.roles.members if site.idle([f"clock of {name}"])]
     jump_s, seconds = rng.choice(JUMPS_S), rng.uniform(0.5, 5)
     if names:
         name = rng.choice(names)
         with site.fault("clock", f"{name} {jump_s:+g} s", [f"clock of {name}"]):
-            site.clocks[name].set(jump_s)
+            site.harness.set_clocks([name], jump_s)
             await trio.sleep(seconds)
-            site.clocks[name].set(0)
+            site.harness.set_clocks([name], 0)
 
 
 async def disk(site: Site, rng: Random) -> None:
     """Let a member's fdatasync fail once, which ends it; let that of a chunk daemon fail, or its disk be full."""
-    names = [name for name in site.victims() if name in site.network.members or name in site.daemons]
+    names = [name for name in site.victims() if name in site.roles.members or name in site.daemons]
     is_full, seconds = rng.random() < 0.5, rng.uniform(1, 4)
     if not names:
         return
@@ -138,7 +119,7 @@ async def disk(site: Site, rng: Random) -> None:
                 lambda: process.poll() is not None or bool(site.roles.log_entries(name, "disk_state")), DISK_S_MAX
             )
         if process.poll() is None:
-            site.signal(name, signal.SIGTERM)
+            site.harness.signal(name, signal.SIGTERM)
         elif process.returncode != RoleExit.DISK:
             site.violation(f"{name} ended with {process.returncode} after a failed fdatasync")
-        await site.restart(name)
+        await site.harness.restart(name)

@@ -136,4 +136,4 @@ async def _start_prepared(site: Site, name: str) -> None:
     format_file = Layout(site.folder(name)).format
     while not format_file.exists():  # noqa: ASYNC110 - another process writes it
         await trio.sleep(0.05)
-    await site.restart(name)
+    await site.harness.restart(name)

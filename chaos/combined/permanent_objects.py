@@ -49,7 +49,7 @@ class PermanentObjects:
 
     def __init__(self, site: Site) -> None:
         self._site = site
-        rng = Random(site.context.run.seed)
+        rng = Random(site.harness.run.seed)
         self._bodies = {f"{number:05d}": rng.randbytes(OBJECT_BYTES) for number in range(OBJECTS)}
 
     async def store(self) -> None:

@@ -33,7 +33,7 @@ from chaos.combined.rewritten_objects import RewrittenObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import APIS, Site
 from chaos.combined.watched_objects import WatchedObjects
-from chaos.faults.schedule import RunOptions, check_history
+from chaos.faults.harness import RunOptions, check_history
 from chaos.load import run_log
 from chaos.load.bank import ACCOUNTS, Bank
 from chaos.load.run_log import Run
@@ -80,18 +80,12 @@ def unavailable(kind: str) -> str | None:
 
 
 async def run(
-    folder: Path,
-    kinds: Sequence[str],
-    minutes: float,
-    pauses: float = 1.0,
-    interval_s: float = 0.0,
-    **options: Unpack[RunOptions],
+    folder: Path, kinds: Sequence[str], minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
 ) -> Run:
     """Inject faults of these kinds into a new cluster in `folder`, and check it. `pauses`: factor for those between
-    faults, for slow machines. `interval_s`: between two operations of a client. After a violation the history
-    and an account of it are beside the folder."""
+    faults, for slow machines. After a violation the history and an account of it are beside the folder."""
     async with Site.running(folder, ",".join(kinds), **options) as site:
-        context = site.context
+        harness, interval_s = site.harness, site.harness.interval_s
         permanent, shared = PermanentObjects(site), SharedContents(site)
         expiring, locked = ExpiringObjects(site), LockedObjects(site)
         watched, reported = WatchedObjects(site), ReportedObjects(site)
@@ -110,10 +104,10 @@ async def run(
         bank, backups = await _open_bank(site), Backups(site, site.directory.parent / "backup")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
-            notified = NotifiedObjects(site.roles.access(), context.run.seed)
+            notified = NotifiedObjects(site.roles.access(), harness.run.seed)
             await notified.prepare(nursery, site.roles.access(operator=True))
             async with trio.open_nursery() as loading:
-                loading.start_soon(context.load.run, interval_s)
+                loading.start_soon(harness.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
                 for client in (expiring, locked, imported, *large):
                     loading.start_soon(client.run)
@@ -126,7 +120,7 @@ async def run(
                 loading.start_soon(bank.run, BANK_CLIENTS, max(interval_s, BANK_INTERVAL_S))
                 began = await _inject(site, kinds, minutes, pauses)
                 loading.cancel_scope.cancel()
-            context.say("waiting for recovery")
+            harness.say("waiting for recovery")
             await wait_recovered(site)
             await reported.check()  # a running report would change the usage
             await compare_usage(site)
@@ -136,7 +130,7 @@ async def run(
             await watched.check()
             await replicated.check(RECOVERED_S_MAX)
             await _check_bank(site, bank)
-            await check_history(context)
+            await check_history(harness)
             nursery.cancel_scope.cancel()
         return _conclude(site, folder, began, minutes)
 
@@ -148,27 +142,27 @@ async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **opt
     """
     kinds = ("kill", "partition")
     async with Site.running(folder, ",".join(kinds), **options) as site, trio.open_nursery() as nursery:
-        context, found = site.context, site.context.run
+        harness, found = site.harness, site.harness.run
         nursery.start_soon(site.watch)
-        bank, first_term = await _open_bank(site), (await context.members.leader()).term
+        bank, first_term = await _open_bank(site), (await harness.members.leader()).term
         async with trio.open_nursery() as loading:
-            loading.start_soon(bank.run, found.clients)
+            loading.start_soon(bank.run, found.clients, harness.interval_s)
             with site.reserved(site.daemons):
                 began = await _inject(site, kinds, minutes, pauses)
             loading.cancel_scope.cancel()
-        context.say("waiting for recovery")
+        harness.say("waiting for recovery")
         await wait_recovered(site)
         await _check_bank(site, bank)
-        await check_history(context)
+        await check_history(harness)
         found.command, found.operations, found.keys = "transfers", len(bank.history), len(ACCOUNTS)
-        found.count("terms", (await context.members.leader()).term - first_term)
+        found.count("terms", (await harness.members.leader()).term - first_term)
         nursery.cancel_scope.cancel()
     return _conclude(site, folder, began, minutes)
 
 
 async def _open_bank(site: Site) -> Bank:
     accesses = [site.roles.access(api=number) for number in range(APIS)]
-    bank = Bank(accesses, site.context.run.seed, site.context.load.progress)
+    bank = Bank(accesses, site.harness.run.seed, site.harness.load.progress)
     await bank.open()
     return bank
 
@@ -177,14 +171,14 @@ async def _check_bank(site: Site, bank: Bank) -> None:
     """After a violation, the bank's history is beside the cluster's folder."""
     for violation in await bank.check():
         site.violation(violation)
-    site.context.run.counts.update(bank.counts)
-    if site.context.load.history.violations:
+    site.harness.run.counts.update(bank.counts)
+    if site.harness.load.history.violations:
         (site.roles.folder.parent / account.TRANSFERS_FILE).write_bytes(msgspec.json.encode(bank.history))
 
 
 async def _inject(site: Site, kinds: Sequence[str], minutes: float, pauses: float) -> float:
     """Inject faults, as soon as the load has begun. Returns the time at which they began."""
-    progress = site.context.load.progress
+    progress = site.harness.load.progress
     with trio.move_on_after(FIRST_WRITES_S_MAX):
         while progress.acknowledged < FIRST_WRITES:
             await progress.acknowledged_since(trio.current_time())
@@ -197,11 +191,11 @@ async def _inject(site: Site, kinds: Sequence[str], minutes: float, pauses: floa
 
 def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
     """Count what has happened, and write an account if something is wrong."""
-    found = site.context.run
+    found = site.harness.run
     found.faults = len(site.faults)
     for fault in site.faults:
         found.count(fault.kind)
-    found.sample(run_log.GAP, site.context.load.progress.gap(began, began + 60 * minutes))
+    found.sample(run_log.GAP, site.harness.load.progress.gap(began, began + 60 * minutes))
     found.seconds = round(trio.current_time() - began, 1)
     if found.violations or found.lost:
         account.write(folder.parent, site, began)
@@ -211,7 +205,7 @@ def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
 async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
     """Inject one fault of a kind after the other."""
     inject, pause_s_max = KINDS[kind]
-    rng = Random(f"{site.context.run.seed} {kind}")
+    rng = Random(f"{site.harness.run.seed} {kind}")
     while True:
         await trio.sleep(rng.uniform(0.2, pause_s_max) * pauses)
         if trio.current_time() > until:
@@ -223,4 +217,4 @@ async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
         if waited.cancelled_caught:
             site.violation(f"a fault of the kind {kind} did not end in {FAULT_S_MAX:.0f} s")
         with trio.move_on_after(RESUMED_S_MAX):
-            await site.context.load.progress.acknowledged_since(trio.current_time())
+            await site.harness.load.progress.acknowledged_since(trio.current_time())

@@ -5,14 +5,12 @@ process has one fault at a time, and so has a link. One that ends without a faul
 """
 
 import math
-import signal
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from random import Random
 from typing import Protocol, Self, Unpack
 
 import msgspec
@@ -22,9 +20,7 @@ from api.admin.action import connected
 from api.client.endpoint import Access
 from api.data.nodes import Nodes
 from chaos.combined.corruption import Damage
-from chaos.faults.schedule import FaultContext, RunOptions
-from chaos.harness.clock_offset import Offset, command
-from chaos.harness.members import Members
+from chaos.faults.harness import Harness, RunOptions, clock_commands, running
 from chaos.harness.network import Network
 from chaos.harness.processes import Roles
 from chaos.load.load import FULL_MIX, PART_BYTES, UPLOAD_S_MAX
@@ -113,9 +109,7 @@ class ClientSite(Protocol):
 class Site:
     """The running cluster, its load, and the faults so far."""
 
-    context: FaultContext
-    network: Network
-    clocks: dict[str, Offset]
+    harness: Harness[Network]
     meta: MetaClient
     nodes: Nodes
     faults: list[Fault] = field(default_factory=list)
@@ -133,26 +127,19 @@ class Site:
     @asynccontextmanager
     async def running(cls, folder: Path, target: str, **options: Unpack[RunOptions]) -> AsyncIterator[Self]:
         """A new cluster in `folder`."""
-        members = [f"meta-{n}" for n in range(1, Shape.members + 1)]
-        files = {name: folder.parent / f"clock-{name}" for name in members}
-        clocks = {name: Offset(file) for name, file in files.items()}
         shape = Shape(transport="tcp", chunkds=CHUNKDS, apis=APIS)
-        roles = Roles(folder, shape, wrap={name: command(file) for name, file in files.items()})
-        _configure(roles)
-        seed = options["seed"]
+        network = Network(folder, shape, options["seed"], chunkds=True, wrap=clock_commands(folder))
+        _configure(network)
         async with (
-            Network(roles, Random(seed), chunkds=True).started() as network,
-            Members.connected(roles.config) as members_,
-            connected(roles.config) as (meta, nodes),
+            running(network, "run", target, large=True, mix=FULL_MIX, **options) as harness,
+            connected(network.config) as (meta, nodes),
         ):
-            accesses = [roles.access(api=number) for number in range(APIS)]
-            context = FaultContext(members_, accesses, "run", target, large=True, mix=FULL_MIX, **options)
-            yield cls(context, network, clocks, meta, nodes)
+            yield cls(harness, meta, nodes)
 
     @property
-    def roles(self) -> Roles:
-        """The processes."""
-        return self.network.roles
+    def roles(self) -> Network:
+        """The processes and their links."""
+        return self.harness.cluster
 
     @property
     def daemons(self) -> list[str]:
@@ -167,7 +154,7 @@ class Site:
 
     @property
     def seed(self) -> int:
-        return self.context.run.seed
+        return self.harness.run.seed
 
     @property
     def directory(self) -> Path:
@@ -180,7 +167,7 @@ class Site:
         return [*map(self.folder, self.daemons)]
 
     def count(self, what: str) -> None:
-        self.context.run.count(what)
+        self.harness.run.count(what)
 
     # ---- parts without a fault
 
@@ -209,7 +196,7 @@ class Site:
                 yield
         finally:
             found.end = trio.current_time()
-            self.context.say(f"{kind}: {what}, {found.end - found.begin:.1f} s")
+            self.harness.say(f"{kind}: {what}, {found.end - found.begin:.1f} s")
 
     @contextmanager
     def reserved(self, parts: Sequence[Hashable]) -> Iterator[None]:
@@ -224,20 +211,7 @@ class Site:
 
     def violation(self, text: str) -> None:
         """Record that the cluster broke a guarantee."""
-        self.context.say(text)
-        self.context.violation(text)
-
-    async def restart(self, *names: str) -> None:
-        """Start processes that have ended, or end now, and wait until they are ready; one that is not is a
-        violation."""
-        for name in names:
-            await trio.to_thread.run_sync(self.roles.processes[name].wait)
-            self.roles.start(name, wait=False)
-        for name in names:
-            try:
-                await trio.to_thread.run_sync(self.roles.wait_ready, name)
-            except RuntimeError as error:
-                self.violation(str(error))
+        self.harness.violation(text)
 
     async def watch(self) -> None:
         """Restart processes that end without a fault until cancelled; each is a violation."""
@@ -247,12 +221,8 @@ class Site:
                 if code is not None:
                     self.violation(f"{name} ended by itself with {code}, see its log")
                     with self.fault("restart", name, [name]):
-                        await self.restart(name)
+                        await self.harness.restart(name)
             await trio.sleep(WATCH_S)
-
-    def signal(self, name: str, number: signal.Signals) -> None:
-        """Signal a process."""
-        self.roles.processes[name].send_signal(number)
 
     async def run_command(self, *arguments: str) -> tuple[int, bytes]:
         """Run `trilith ...`. Returns its exit code and output."""
@@ -281,8 +251,8 @@ class Site:
 
     async def _suspend_faults(self, after_s: float) -> None:
         await trio.sleep(after_s)
-        self.context.say("no further faults until a command has succeeded")
-        self.context.run.count("suspensions")
+        self.harness.say("no further faults until a command has succeeded")
+        self.harness.run.count("suspensions")
         self.overdue += 1
         try:
             await trio.sleep_forever()

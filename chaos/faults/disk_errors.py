@@ -14,13 +14,13 @@ import subprocess
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
 import trio
 
-from chaos.faults.schedule import Extent, FaultContext, FaultSkipped, RunOptions, run_rounds
-from chaos.harness.members import Members
+from chaos.faults.harness import Extent, FaultSkipped, Harness, RunOptions, run_rounds, running
 from chaos.harness.processes import Roles
 from chaos.load.run_log import Run
 from cluster.exit_codes import RoleExit
@@ -51,11 +51,8 @@ async def run(folder: Path, target: str, fault: Fault, **options: Unpack[RunOpti
     """
     if shutil.which("strace") is None:
         raise RuntimeError("strace is needed: apt-get install strace")
-    roles = Roles(folder)
-    async with roles.running(), Members.connected(roles.config) as members:
-        context = FaultContext(members, roles.access(), f"{fault.call} {fault.error}", target, **options)
-        failures = _Failures(context, roles, fault)
-        found = await run_rounds(context, Extent(fault.last - fault.first + 1), failures.inject)
+    async with running(Roles(folder), f"{fault.call} {fault.error}", target, **options) as harness:
+        found = await run_rounds(harness, Extent(fault.last - fault.first + 1), partial(_inject, harness, fault))
     if not found.faults and not found.violations:
         raise RuntimeError(f"no call failed: {fault.call} number {fault.first} to {fault.last} was never reached")
     return found
@@ -105,53 +102,36 @@ async def fail_calls(pid: int, calls: Sequence[str], error: str, when: str) -> A
             await trio.to_thread.run_sync(tracer.wait)
 
 
-@dataclass
-class _Failures:
-    context: FaultContext
-    roles: Roles
-    fault: Fault
-
-    async def inject(self, number: int) -> float | None:
-        """One failed call, its consequences, and the restart of the member."""
-        context, call = self.context, self.fault.call
-        nth = self.fault.first + number
-        leader = (await context.members.leader()).name
-        [victim] = context.victims(context.run.target, leader, number)
-        if victim == leader:
-            pid = self.roles.processes[victim].pid
-            async with fail_calls(pid, (call,), self.fault.error, str(nth)) as tracer:
-                reached = await self._wait_ended(victim, lambda: tracer.poll() is None)
-        else:
-            await trio.to_thread.run_sync(self.roles.stop, victim)
-            injection = f"--inject={call}:error={self.fault.error}:when={nth}"
-            tracing = ["strace", "-f", "-q", "-D", f"--trace={call}", injection, "-o", "/dev/null"]
-            self.roles.start(victim, wait=False, wrap=tracing)
-            pid = self.roles.processes[victim].pid
-            reached = await self._wait_ended(victim, lambda: tracer_of(pid) != 0)
-        failed = trio.current_time()
-        if reached:
-            self._check_exit(victim, nth)
-            await context.writes_resumed(failed)
-        else:
-            await trio.to_thread.run_sync(self.roles.stop, victim)
-            context.run.count("calls not reached")
-        self.roles.start(victim, wait=False)
-        await trio.to_thread.run_sync(self.roles.wait_ready, victim)
-        await context.members.wait_up()
-        context.say(f"{call} {nth} of {victim}: {'failed, and the member ended' if reached else 'was not reached'}")
-        if not reached:
-            raise FaultSkipped
-        return failed
-
-    async def _wait_ended(self, victim: str, traced: Callable[[], bool]) -> bool:
-        process = self.roles.processes[victim]
-        return await wait_ended(process, serves=lambda: bool(self.roles.log_entries(victim, "ready")), traced=traced)
-
-    def _check_exit(self, victim: str, nth: int) -> None:
-        code = self.roles.processes[victim].returncode
-        logged = self.roles.log_entries(victim, "disk_failed")
+async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
+    """One failed call, its consequences, and the restart of the member."""
+    roles, call, nth = harness.cluster, fault.call, fault.first + number
+    leader = (await harness.members.leader()).name
+    [victim] = harness.victims(harness.run.target, leader, number)
+    ended = partial(wait_ended, serves=lambda: bool(roles.log_entries(victim, "ready")))
+    if victim == leader:
+        process = roles.processes[victim]
+        async with fail_calls(process.pid, (call,), fault.error, str(nth)) as tracer:
+            reached = await ended(process, traced=lambda: tracer.poll() is None)
+    else:
+        await trio.to_thread.run_sync(roles.stop, victim)
+        injection = f"--inject={call}:error={fault.error}:when={nth}"
+        tracing = ["strace", "-f", "-q", "-D", f"--trace={call}", injection, "-o", "/dev/null"]
+        roles.start(victim, wait=False, wrap=tracing)
+        process = roles.processes[victim]
+        reached = await ended(process, traced=lambda: tracer_of(process.pid) != 0)
+    failed = trio.current_time()
+    if reached:
+        code, logged = process.returncode, roles.log_entries(victim, "disk_failed")
         if code != RoleExit.DISK or len(logged) != 1:
-            self.context.violation(
-                f"{victim} exited with {code} after {self.fault.call} number {nth} failed, and logged {logged}"
-            )
-        self.context.run.count("members that ended")
+            harness.violation(f"{victim} exited with {code} after {call} number {nth} failed, and logged {logged}")
+        harness.run.count("members that ended")
+        await harness.writes_resumed(failed)
+    else:
+        await trio.to_thread.run_sync(roles.stop, victim)
+        harness.run.count("calls not reached")
+    await harness.restart(victim)
+    await harness.wait_recovered()
+    harness.say(f"{call} {nth} of {victim}: {'failed, and the member ended' if reached else 'was not reached'}")
+    if not reached:
+        raise FaultSkipped
+    return failed

@@ -29,9 +29,8 @@ import trio
 from api.cli.output import unwrap_interrupt
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.faults.schedule import Extent, FaultContext, run_rounds
+from chaos.faults.harness import Extent, Harness, run_rounds, running
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chaos.harness.members import Members
 from chaos.harness.processes import Roles
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load.run_log import Run
@@ -198,10 +197,9 @@ def _create(folder: Path, target: str, file_system: str) -> tuple[Roles, _Disks]
 
 async def _run_mounted(roles: Roles, disks: _Disks, target: str, extent: Extent, seed: int, clients: int) -> Run:
     try:
-        async with roles.running(), Members.connected(roles.config) as members:
-            context = FaultContext(members, roles.access(), "full disk", target, seed=seed, clients=clients, say=_say)
-            fills = _Fills(context, roles, disks)
-            return await run_rounds(context, extent, fills.fill_all if target == "all" else fills.fill_one)
+        async with running(roles, "full disk", target, seed=seed, clients=clients, say=_say) as harness:
+            fills = _Fills(harness, roles, disks)
+            return await run_rounds(harness, extent, fills.fill_all if target == "all" else fills.fill_one)
     finally:
         disks.unmount()
 
@@ -212,13 +210,13 @@ def _say(text: str) -> None:
 
 @dataclass
 class _Fills:
-    context: FaultContext
+    harness: Harness[Roles]
     roles: Roles
     disks: _Disks
 
     async def fill_one(self, number: int) -> float | None:
         """Fill the disk of one member, write until that member is behind, and free the space again."""
-        context, config, pids = self.context, self.roles.config, self._pids()
+        harness, config, pids = self.harness, self.roles.config, self._pids()
         connection, slot = Connection(self.roles.access()), config.member[-1].slot
         async with connected(config, operator_identity(config)) as operator:
 
@@ -228,7 +226,7 @@ class _Fills:
                     while (lag := (await operator.leader()).lacking.get(slot)) is None or not is_reached(lag):
                         await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
                 if waited.cancelled_caught:
-                    self._violation(f"the member in slot {slot} did not {what} within {BEHIND_S_MAX} s")
+                    self.harness.violation(f"the member in slot {slot} did not {what} within {BEHIND_S_MAX} s")
                 return trio.current_time() - since
 
             try:
@@ -243,14 +241,14 @@ class _Fills:
                 resumed = await write_until("catch up", lambda lag: lag <= LAG_MAX)
             finally:
                 connection.close_nowait()
-        context.run.sample("resumed_s", resumed)
+        harness.run.sample("resumed_s", resumed)
         await self._check_running(pids)
-        context.say(f"{number + 1}: disk full: behind after {behind:.2f} s; freed: caught up after {resumed:.2f} s")
+        harness.say(f"{number + 1}: disk full: behind after {behind:.2f} s; freed: caught up after {resumed:.2f} s")
         return began
 
     async def fill_all(self, number: int) -> float | None:
         """Fill the disks, and free the space again."""
-        context = self.context
+        harness = self.harness
         pids = self._pids()
         connection = Connection(self.roles.access())
         try:
@@ -268,11 +266,11 @@ class _Fills:
             resumed = await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
         finally:
             connection.close_nowait()
-        context.run.sample("refused_s", refused)
-        context.run.sample("resumed_s", resumed)
-        context.run.sample("deletes_taken", deletes)
+        harness.run.sample("refused_s", refused)
+        harness.run.sample("resumed_s", resumed)
+        harness.run.sample("deletes_taken", deletes)
         await self._check_running(pids)
-        context.say(
+        harness.say(
             f"{number + 1}: disk full: write refused after {refused:.2f} s, read in {read:.2f} s, deleted in "
             f"{deleted:.2f} s, {deletes} more deletes until refusal; disk freed: written after {resumed:.2f} s"
         )
@@ -281,8 +279,8 @@ class _Fills:
     async def _check_running(self, pids: dict[str, int]) -> None:
         ended = [name for name, process in self.roles.processes.items() if process.poll() is not None]
         if ended or pids != self._pids():
-            self._violation(f"{ended} ended when the disk was full")
-        await self.context.members.wait_up()
+            self.harness.violation(f"{ended} ended when the disk was full")
+        await self.harness.members.wait_up()
 
     def _pids(self) -> dict[str, int]:
         return {name: process.pid for name, process in self.roles.processes.items()}
@@ -313,7 +311,7 @@ class _Fills:
                 for client in range(DELETE_CLIENTS):
                     nursery.start_soon(delete, client)
         if waited.cancelled_caught:
-            self._violation(
+            self.harness.violation(
                 f"deletes were not refused within {DELETES_S_MAX} s: {succeeded} succeeded; last response: {last}"
             )
         return succeeded
@@ -335,12 +333,8 @@ class _Fills:
             if response.status == 507 and len(self.disks.places) == 1:
                 break
             await trio.sleep(0.05)
-        self._violation(f"{method} did not get {sorted(statuses)} within {longest_s} s, but {last}")
+        self.harness.violation(f"{method} did not get {sorted(statuses)} within {longest_s} s, but {last}")
         return longest_s
-
-    def _violation(self, text: str) -> None:
-        self.context.say(text)
-        self.context.violation(text)
 
 
 def main() -> None:

@@ -4,17 +4,15 @@ After each kill the run waits until writes are acknowledged again, which is the 
 are back. A kill counts only if the process was there and, for the leader, if the cluster had to elect another one.
 """
 
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
 import trio
 
-from chaos.faults.schedule import Extent, FaultContext, RunOptions, run_rounds
+from chaos.faults.harness import Extent, Harness, RunOptions, run_rounds, running
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.members import RECOVERY_S_MAX, Members
-from chaos.load import run_log
-from chaos.load.run_log import Run
+from chaos.load.run_log import SILENCE, Run
 
 KINDS = ("leader", "follower", "chunkd", "api", "all")
 
@@ -26,43 +24,23 @@ async def run(
     folder: Path, target: str, extent: Extent, *, large: bool | None = None, **options: Unpack[RunOptions]
 ) -> Run:
     """Kill processes of a new cluster in `folder`. `large`: see `Load` (default: unless only members are killed)."""
-    cluster = LocalCluster(folder)
     large = target not in ("leader", "follower") if large is None else large
-    async with cluster.running(), Members.connected(cluster.config) as members:
-        context = FaultContext(members, cluster.access(), "kill", target, large=large, **options)
-        return await run_rounds(context, extent, _Kills(context, cluster).inject)
+    async with running(LocalCluster(folder), "kill", target, large=large, **options) as harness:
+        return await run_rounds(harness, extent, partial(_inject, harness))
 
 
-@dataclass
-class _Kills:
-    context: FaultContext
-    cluster: LocalCluster
-
-    async def inject(self, number: int) -> float | None:
-        context = self.context
-        await trio.sleep(context.random.uniform(0.3, 1.5))
-        leader = await context.members.leader()
-        target = context.run.target
-        nth, kind = divmod(number, len(KINDS)) if target == "each" else (number, KINDS.index(target))
-        victims = context.victims(KINDS[kind], leader.name, nth)
-        pids = {name: self.cluster.signal(name) for name in victims}
+async def _inject(harness: Harness[LocalCluster], number: int) -> float | None:
+    leader, target = await harness.rest(0.3, 1.5), harness.run.target
+    nth, kind = divmod(number, len(KINDS)) if target == "each" else (number, KINDS.index(target))
+    victims = harness.victims(KINDS[kind], leader.name, nth)
+    async with harness.killed(victims) as is_hit:
         killed = trio.current_time()
-        silence = await context.writes_resumed(killed)
-        await self._wait_replaced(pids)
-        terms = (await context.members.leader()).term - leader.term
-        if None in pids.values() or (leader.name in pids and terms == 0):
-            return None
-        context.run.sample(run_log.SILENCE, silence)
-        context.run.sample("terms", terms)
-        context.say(f"{number + 1}: killed {', '.join(victims)}; writes resumed after {silence:.2f} s")
-        return killed
-
-    async def _wait_replaced(self, pids: dict[str, int | None]) -> None:
-        """Wait until the supervisor has replaced the killed processes and all nodes are up."""
-        with trio.fail_after(RECOVERY_S_MAX):
-            while True:
-                if all(self.cluster.pid(name) not in (None, pid) for name, pid in pids.items()):
-                    break
-                await trio.sleep(0.05)
-        await self.cluster.wait_all_up()
-        await self.context.members.wait_up()
+        silence = await harness.writes_resumed(killed)
+    await harness.wait_recovered()
+    terms = await harness.terms_since(leader)
+    if not is_hit or (leader.name in victims and terms == 0):
+        return None
+    harness.run.sample(SILENCE, silence)
+    harness.run.sample("terms", terms)
+    harness.say(f"{number + 1}: killed {', '.join(victims)}; writes resumed after {silence:.2f} s")
+    return killed

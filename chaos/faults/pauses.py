@@ -8,22 +8,22 @@ time: write latency is measured before and during the pause.
 
 import signal
 from collections.abc import Sequence
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
 import trio
 
-from chaos.faults.schedule import Extent, FaultContext, RunOptions, run_rounds
+from chaos.faults.harness import Extent, Harness, RunOptions, run_rounds, running
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.members import Members
-from chaos.load import run_log
-from chaos.load.run_log import Run
+from chaos.load.run_log import SILENCE, Run
+from metaraft.protocol.messages import MemberStatus
 
 TARGETS = ("leader", "follower", "chunkd")
 
 READERS = 12  # concurrent direct reads
 AWAKE_S = 1.0  # how long a leader that continued gets direct reads
+READS_MIN = 10  # of each reader, also if a busy machine needs longer for them
 READ_INTERVAL_S = 0.01  # leaves time for the member's other work, and for the checker
 
 SETTLED_S = 2.0
@@ -34,75 +34,62 @@ async def run(
     folder: Path, target: str, extent: Extent, *, seconds: Sequence[float], **options: Unpack[RunOptions]
 ) -> Run:
     """Stop and continue processes of a new cluster in `folder`, for each of `seconds` in turn."""
-    cluster = LocalCluster(folder)
-    async with cluster.running(), Members.connected(cluster.config) as members:
-        context = FaultContext(members, cluster.access(), "pause", target, large=target == "chunkd", **options)
-        return await run_rounds(context, extent, _Pauses(context, cluster, seconds).inject)
+    async with running(LocalCluster(folder), "pause", target, large=target == "chunkd", **options) as harness:
+        return await run_rounds(harness, extent, partial(_inject, harness, seconds))
 
 
-@dataclass
-class _Pauses:
-    context: FaultContext
-    cluster: LocalCluster
-    seconds: Sequence[float]
+async def _inject(harness: Harness[LocalCluster], lengths_s: Sequence[float], number: int) -> float | None:
+    seconds, leader = lengths_s[number % len(lengths_s)], await harness.rest(0.3, 1.5)
+    quiet = trio.current_time()
+    if harness.run.target != "leader":
+        await trio.sleep(max(seconds, SETTLED_S))
+        leader = await harness.members.leader()
+    [victim] = harness.victims(harness.run.target, leader.name, number)
+    if victim == leader.name and not await _read(harness, leader, harness.load.keys_in_use()[0]):
+        return None  # it no longer leads, or direct reads do not reach it and would show nothing
 
-    async def inject(self, number: int) -> float | None:
-        context, seconds = self.context, self.seconds[number % len(self.seconds)]
-        await trio.sleep(context.random.uniform(0.3, 1.5))
-        quiet = trio.current_time()
-        if context.run.target != "leader":
-            await trio.sleep(max(seconds, SETTLED_S))
-        leader = await context.members.leader()
-        [victim] = context.victims(context.run.target, leader.name, number)
-        if victim == leader.name and not await self._read(leader.slot, context.load.keys_in_use()[0]):
-            return None  # it no longer leads, or direct reads do not reach it and would show nothing
-        if self.cluster.signal(victim, signal.SIGSTOP) is None:
+    async def measure_silence() -> None:
+        harness.run.sample(SILENCE, silence := await harness.writes_resumed(began))
+        harness.say(f"{number + 1}: {victim} stopped for {seconds:g} s; writes resumed after {silence:.2f} s")
+
+    with harness.paused(victim) as is_hit:
+        if not is_hit:
             return None
         began = trio.current_time()
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._measure_silence, began, f"{number + 1}: {victim} stopped for {seconds:g} s")
-                await trio.sleep(seconds)
-                if victim == leader.name:
-                    await self._continue_and_read(victim, leader.slot)
-        finally:
-            self.cluster.signal(victim, signal.SIGCONT)
-        ended = trio.current_time()
-        await self.cluster.wait_all_up()
-        await context.members.wait_up()
-        if victim != leader.name:
-            self._sample_latency("before_p99_ms", quiet, began)
-            self._sample_latency("paused_p99_ms", began + min(SETTLED_S, seconds / 2), ended)
-        return began
-
-    async def _measure_silence(self, began: float, what: str) -> None:
-        silence = await self.context.writes_resumed(began)
-        self.context.run.sample(run_log.SILENCE, silence)
-        self.context.say(f"{what}; writes resumed after {silence:.2f} s")
-
-    async def _continue_and_read(self, victim: str, slot: int) -> None:
-        """Send reads before the leader continues, and more while it finds out that it no longer leads."""
         async with trio.open_nursery() as nursery:
-            for key in self.context.load.keys_in_use():
-                nursery.start_soon(self._read, slot, key)
-            await trio.sleep(0.05)  # they are in its socket
-            self.cluster.signal(victim, signal.SIGCONT)
-            for reader in range(READERS):
-                nursery.start_soon(self._read_until, trio.current_time() + AWAKE_S, slot, reader)
+            nursery.start_soon(measure_silence)
+            await trio.sleep(seconds)
+            if victim == leader.name:
+                await _continue_and_read(harness, leader)
+    ended, settled = trio.current_time(), began + min(SETTLED_S, seconds / 2)
+    await harness.wait_recovered()
+    for name, start, stop in (("before_p99_ms", quiet, began), ("paused_p99_ms", settled, ended)):
+        if victim != leader.name and (latency := harness.load.progress.latency(start, stop, 0.99)) is not None:
+            harness.run.sample(name, latency * 1000)
+    return began
 
-    async def _read_until(self, end: float, slot: int, reader: int) -> None:
-        while trio.current_time() < end:
-            keys = self.context.load.keys_in_use()
-            await self._read(slot, keys[(reader + self.context.run.count("direct reads", 0)) % len(keys)])
+
+async def _continue_and_read(harness: Harness[LocalCluster], leader: MemberStatus) -> None:
+    """Send reads before the leader continues, and more while it finds out that it no longer leads."""
+
+    async def read_until(end: float, reader: int) -> None:
+        reads = 0
+        while reads < READS_MIN or trio.current_time() < end:
+            keys, reads = harness.load.keys_in_use(), reads + 1
+            await _read(harness, leader, keys[(reader + harness.run.count("direct reads", 0)) % len(keys)])
             await trio.sleep(READ_INTERVAL_S)
 
-    async def _read(self, slot: int, key: str) -> bool:
-        answered = await self.context.read_from(slot, key, timeout_s=5.0)
-        self.context.run.count("direct reads")
-        self.context.run.count("direct reads answered", answered)
-        return answered
+    async with trio.open_nursery() as nursery:
+        for key in harness.load.keys_in_use():
+            nursery.start_soon(_read, harness, leader, key)
+        await trio.sleep(0.05)  # they are in its socket
+        harness.signal(leader.name, signal.SIGCONT)
+        for reader in range(READERS):
+            nursery.start_soon(read_until, trio.current_time() + AWAKE_S, reader)
 
-    def _sample_latency(self, name: str, start: float, stop: float) -> None:
-        latency = self.context.load.progress.latency(start, stop, 0.99)
-        if latency is not None:
-            self.context.run.sample(name, latency * 1000)
+
+async def _read(harness: Harness[LocalCluster], member: MemberStatus, key: str) -> bool:
+    answered = await harness.read_from(member.slot, key, timeout_s=5.0)
+    harness.run.count("direct reads")
+    harness.run.count("direct reads answered", answered)
+    return answered

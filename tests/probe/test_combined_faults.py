@@ -1,4 +1,7 @@
-"""A minute of all kinds of faults at the same time. The seed is fixed, the timing is not."""
+"""A minute of all kinds of faults at the same time. The seed is fixed, the timing is not.
+
+The checks have a light load, which leaves time for other tests. In the soak the clients never pause.
+"""
 
 from pathlib import Path
 
@@ -6,23 +9,25 @@ import pytest
 
 from chaos.combined import run as combined
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.parametrize("interval_s", [0.5, pytest.param(0, marks=pytest.mark.soak)])]
 
 SEED = 7
 
 
-async def test_a_minute_of_all_faults_at_once_loses_nothing(folder: Path) -> None:
+async def test_a_minute_of_all_faults_at_once_loses_nothing(folder: Path, interval_s: float) -> None:
     kinds = [kind for kind in combined.KINDS if combined.unavailable(kind) is None]
     said: list[str] = []
-    run = await combined.run(folder, kinds, 1.0, seed=SEED, clients=8, say=said.append)
+    run = await combined.run(folder, kinds, 1.0, seed=SEED, clients=8, interval_s=interval_s, say=said.append)
     assert (run.violations, run.lost) == ([], 0), "\n".join(said)
     assert run.counts.keys() >= {"kill", "pause", "partition", "slow", "clock"}
     assert run.acknowledged_writes > combined.FIRST_WRITES
     assert run.counts.keys() >= {"transfers", "snapshots read again"}
 
 
-async def test_transfers_under_kills_and_partitions_keep_their_sum_and_have_one_order(folder: Path) -> None:
+async def test_transfers_under_kills_and_partitions_keep_their_sum_and_have_one_order(
+    folder: Path, interval_s: float
+) -> None:
     said: list[str] = []
-    run = await combined.run_transfers(folder, 0.4, seed=SEED, clients=16, say=said.append)
+    run = await combined.run_transfers(folder, 0.4, seed=SEED, clients=16, interval_s=interval_s, say=said.append)
     assert run.violations == [], "\n".join(said)
     assert run.counts.keys() >= {"kill", "partition", "transfers", "refused transfers", "renames", "snapshots"}

@@ -10,11 +10,13 @@ import pytest
 
 from chaos.faults import disk_errors, full_disks
 from chaos.faults.disk_errors import Fault
-from chaos.faults.schedule import Extent
+from chaos.faults.harness import Extent
 from chaos.harness.local_cluster import LocalCluster
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.corruption import miscount_users
+from tests.patience import patient
 from tests.polling import block_until
+from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
@@ -22,13 +24,14 @@ pytestmark = pytest.mark.probe
 @pytest.mark.parametrize(
     ("target", "fault"),
     [
-        ("leader", Fault("fdatasync", "EIO", 2, 2)),
+        # Most of its writes happen during the restart, which a fork would shorten.
+        pytest.param("leader", Fault("fdatasync", "EIO", 2, 2), marks=pytest.mark.real_starts),
         ("follower", Fault("pwrite64", "EIO", 1, 1)),
         pytest.param("follower", Fault("fdatasync", "EIO", 1, 1), marks=pytest.mark.long),
     ],
 )
 async def test_a_member_ends_after_one_disk_error_and_nothing_is_lost(folder: Path, target: str, fault: Fault) -> None:
-    report = await disk_errors.run(folder, target, fault, seed=3, clients=4, say=lambda text: None)
+    report = await disk_errors.run(patient(folder), target, fault, seed=3, clients=4, say=print)
     assert (report.violations, report.lost, report.faults) == ([], 0, 1), report
     assert report.counts == {"members that ended": 1}
     assert report.acknowledged_writes > 10
@@ -36,7 +39,7 @@ async def test_a_member_ends_after_one_disk_error_and_nothing_is_lost(folder: Pa
 
 @pytest.mark.parametrize("target", ["one", pytest.param("all", marks=pytest.mark.long)])
 async def test_writes_are_refused_only_while_no_majority_has_room(folder: Path, target: str) -> None:
-    report = await full_disks.run(folder, target, Extent(1), seed=3, clients=4, say=lambda text: None)
+    report = await full_disks.run(patient(folder), target, Extent(1), seed=3, clients=4, say=print)
     assert (report.violations, report.lost, report.faults) == ([], 0, 1), report
     assert ("PUT 507" in report.outcomes) == (target == "all")
     left = [file.read_bytes() for file in (folder / "meta-3").rglob("*") if file.is_file()]
@@ -50,7 +53,7 @@ async def test_writes_are_refused_only_while_no_majority_has_room(folder: Path, 
 async def test_members_on_btrfs_survive_full_disks_too(folder: Path) -> None:
     try:
         report = await full_disks.run(
-            folder, "all", Extent(1), seed=3, clients=4, file_system="btrfs", say=lambda text: None
+            patient(folder), "all", Extent(1), seed=3, clients=4, file_system="btrfs", say=print
         )
     except subprocess.CalledProcessError as error:
         if error.returncode != full_disks.NOT_MOUNTED:
@@ -61,19 +64,18 @@ async def test_members_on_btrfs_survive_full_disks_too(folder: Path) -> None:
 
 
 def test_status_names_a_member_with_wrong_rows_and_the_command_that_replaces_it(folder: Path) -> None:
-    with LocalCluster(folder) as cluster:
+    with LocalCluster(patient(folder)) as cluster:
         cluster.down()
         wrong = cluster.config.member[1]
         miscount_users(store_directory(cluster.config, wrong))
         cluster.up()
-
-        def degraded_status() -> str:
-            """The output of `trilith status` once the member has ended and there is a leader."""
-            cluster.command("put", "-", "default/key", "--dir", str(folder), input="data")
-            text = cluster.command("status", str(folder), check=False).stdout
-            return text if "not running" in text and text.splitlines()[0].split()[2] == "degraded" else ""
-
-        text = block_until(degraded_status, logs=cluster.logs)
+        http_to = Http(cluster.access())
+        block_until(lambda: http_to("PUT", "/objects/key", b"data").status < 300 and cluster.pid(wrong.name) is None)
+        text = block_until(  # repeated only if the leader responds late
+            lambda: cluster.command("status", str(folder), check=False).stdout,
+            lambda text: "not running" in text and text.splitlines()[0].split()[2] == "degraded",
+            logs=cluster.logs,
+        )
         lines = [line for line in text.splitlines() if wrong.name in line]
         assert "rows of slot 2 differ: at index" in lines[0], text
         assert f"trilith member replace {wrong.name}" in lines[-1], text

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from chaos.faults import kills
-from chaos.faults.schedule import Extent
+from chaos.faults.harness import Extent
 from chaos.harness.processes import Roles
 from cluster.config import Config
 from cluster.exit_codes import RoleExit

@@ -1,4 +1,4 @@
-"""Tests of memory use that take minutes: the largest body of one request, and many slow uploads."""
+"""Tests of memory use on real starts: a large body, in the soak the largest of one request, and many slow uploads."""
 
 import socket
 import time
@@ -6,18 +6,17 @@ import time
 import pytest
 
 from chaos.harness.processes import Roles
+from cluster.limits import GIB, MIB
 from tests.load import load_in_threads
 from tests.seeded import random_bytes
 
-pytestmark = [pytest.mark.probe, pytest.mark.long]
-
-GIB = 1024**3
+pytestmark = [pytest.mark.probe, pytest.mark.long, pytest.mark.real_starts]
 
 
-def test_a_body_of_5_gib_uses_less_than_100_mib_of_memory(roles: Roles) -> None:
+@pytest.mark.parametrize("size", [512 * MIB, pytest.param(5 * GIB, marks=pytest.mark.soak)])
+def test_a_large_body_uses_less_than_100_mib_of_memory(roles: Roles, size: int) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")
-    size = 5 * GIB
     piece = bytearray(random_bytes(1024 * 1024))
     baseline = roles.resident_bytes("api-1")
     sizes = []

@@ -56,7 +56,7 @@ def test_the_kept_files_have_the_command_the_violations_and_all_operations(tmp_p
     run.violations, run.lost = ["k: violated"], 1
     load = SimpleNamespace(history=History({"k": history()}, ["GET k: wrong bytes from offset 3 on"]))
     site: Any = SimpleNamespace(
-        context=SimpleNamespace(load=load, run=run),
+        harness=SimpleNamespace(load=load, run=run),
         faults=[Fault("kill", "meta-1", 105, 106)],
         roles=SimpleNamespace(folder=tmp_path / "c"),
     )

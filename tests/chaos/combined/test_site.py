@@ -20,10 +20,9 @@ def site() -> Site:
     """A site without processes."""
     names = {"member": "meta", "chunkd": "chunk", "api": "api", "steward": "steward"}
     nodes = {kind: [SimpleNamespace(name=f"{name}-{n}") for n in range(1, 5)] for kind, name in names.items()}
-    network: Any = SimpleNamespace(roles=SimpleNamespace(config=SimpleNamespace(**nodes)))
-    context: Any = SimpleNamespace(say=lambda _: None)
+    harness: Any = SimpleNamespace(cluster=SimpleNamespace(config=SimpleNamespace(**nodes)), say=lambda _: None)
     unused: Any = None
-    return Site(context, network, {}, unused, unused)
+    return Site(harness, unused, unused)
 
 
 async def test_enough_processes_stay_without_a_fault_to_serve(autojump_clock: trio.testing.MockClock) -> None:

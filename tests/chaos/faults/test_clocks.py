@@ -4,7 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from chaos.faults.clocks import Dated, wrong_order
+from api.native.schema import ObjectEntry
+from chaos.faults.clocks import wrong_order
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -21,6 +22,8 @@ BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
     ],
 )
 def test_a_later_write_has_no_earlier_timestamp(first_s, second_s, violations):
-    first = Dated("z", BEGAN + timedelta(seconds=first_s), revision=1)
-    second = Dated("a", BEGAN + timedelta(seconds=second_s), revision=2)
+    first, second = (
+        ObjectEntry(key=key, size=0, etag="", created=str(BEGAN + timedelta(seconds=seconds)), revision=revision)
+        for key, seconds, revision in (("z", first_s, 1), ("a", second_s, 2))
+    )
     assert len(wrong_order([second, first], BEGAN)) == violations

@@ -1,6 +1,6 @@
 """The length of a run, and which rounds count as faults."""
 
-from chaos.faults.schedule import Extent, FaultSkipped, inject_until_hit
+from chaos.faults.harness import Extent, FaultSkipped, inject_until_hit
 from chaos.load import run_log
 
 

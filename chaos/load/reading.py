@@ -1,0 +1,35 @@
+"""Reads of the native API for the checks after a run."""
+
+from typing import Any
+
+import msgspec
+
+from api.client.endpoint import Access
+from api.client.paths import bucket_path
+from api.native.schema import ObjectEntry, ObjectPage
+from chaos.harness.http_client import Connection, ConnectionFailed
+
+
+async def list_objects(access: Access, bucket: str) -> list[ObjectEntry] | None:
+    """All objects of a bucket, or None if a request fails."""
+    objects: list[ObjectEntry] = []
+    query = ""
+    while found := await get_json(access, f"{bucket_path(bucket)}/objects{query}"):
+        page = msgspec.convert(found, ObjectPage)
+        objects += page.objects
+        if page.cursor is None:
+            return objects
+        query = f"?cursor={page.cursor}"
+    return None
+
+
+async def get_json(access: Access, path: str) -> dict[str, Any] | None:
+    """A JSON response, or None if the request fails."""
+    connection = Connection(access)
+    try:
+        response = await connection.request("GET", path)
+    except ConnectionFailed:
+        return None
+    finally:
+        connection.close_nowait()
+    return msgspec.json.decode(response.body) if response.status == 200 else None
