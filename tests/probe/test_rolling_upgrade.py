@@ -25,11 +25,11 @@ from cluster.config import FILE_NAME
 from cluster.ports import free_ports
 from metaraft.protocol.model import CODED_BYTES_MIN
 from metaraft.rows.schema import LEVEL
+from tests.driver import Http, trilith
 from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
-from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 from tests.stored.make import IN_EUROPE
 from tests.stored.releases import CHECKOUT, RELEASES, extract_source
@@ -182,8 +182,7 @@ def levels(roles: Roles) -> tuple[int, int]:
 
 def versions(roles: Roles) -> dict[str, str]:
     """What `trilith level` says about each member, once all respond."""
-    line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", str(roles.folder)]
-    ask = partial(subprocess.run, line, capture_output=True, text=True, check=False)  # it fails during an election
+    ask = partial(trilith, "level", "--dir", roles.folder, code=None)  # it fails during an election
     shown = block_until(ask, lambda done: done.returncode == 0 and "not respond" not in done.stdout).stdout
     return dict(row.split(maxsplit=1) for row in shown.splitlines()[1:])
 
@@ -194,10 +193,8 @@ def raise_level(roles: Roles, former: int) -> None:
     If `former` is already the highest level, the status must offer no other.
     """
     block_until(lambda: levels(roles), lambda found: found == (former, LEVEL))  # needs a report of each member
-    line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--raise", "--dir", str(roles.folder)]
     for level in range(former + 1, LEVEL + 1):
-        done = subprocess.run(line, capture_output=True, text=True, check=False)
-        assert done.stdout.startswith(f"level {level}\n"), done.stdout + done.stderr
+        assert trilith("level", "--raise", "--dir", roles.folder, code=None).startswith(f"level {level}\n")
 
 
 def exchange_chunks(roles: Roles, stopped: int) -> None:
@@ -280,6 +277,10 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
     return response.body
 
 
+@pytest.mark.sample(  # each release once
+    *(f"{commit}-{'namespaces' if one.level in (1, 3) else 'loopback'}" for commit, one in BY_COMMIT.items()),
+    rest="soak",
+)
 @pytest.mark.parametrize(
     ("release", "roles"),
     [

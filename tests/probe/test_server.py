@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -17,15 +18,14 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, renew
 from cluster.ports import free_ports
 from cluster.process import read_pid
+from tests.driver import Http, spawn, trilith
 from tests.patience import be_patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
+from tests.probe.servers import Server
 from tests.seeded import random_bytes
 from tests.stored import volumes
 
 pytestmark = pytest.mark.probe
-
-TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 
 
 @contextmanager
@@ -33,8 +33,8 @@ def server(*words, user="shop", password="first-secret", **variables):
     """A client for a server that is still starting."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     given = {"ROOT_USER": user, "ROOT_PASSWORD": password} | variables
-    environment = os.environ | {f"MINIO_{name}": value for name, value in given.items()}
-    with subprocess.Popen([*TRILITH, "server", *words, "--address", address], env=environment) as process:
+    environment = {f"MINIO_{name}": value for name, value in given.items()}
+    with spawn("server", *words, "--address", address, env=environment) as process:
         try:
             yield Http(Access(f"http://{address}", user, password))
         finally:
@@ -48,7 +48,7 @@ def wait_live(http):
 
 def command(folder, *words):
     block_until((folder / ENDPOINTS_FILE).exists)
-    return subprocess.check_output([*TRILITH, *words, "--dir", folder], text=True)
+    return trilith(*words, "--dir", folder).stdout
 
 
 def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(folder, capfd):
@@ -85,11 +85,10 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(fo
 def test_root_cannot_be_renamed_to_the_access_key_of_a_user(folder):
     with server(folder):
         key = json.loads(command(folder, "user", "add", "app", "--json"))
-    variables = os.environ | {"MINIO_ROOT_USER": key["access_key"], "MINIO_ROOT_PASSWORD": "first-secret"}
+    variables = {"MINIO_ROOT_USER": key["access_key"], "MINIO_ROOT_PASSWORD": "first-secret"}
     for _ in range(2):
-        line = [*TRILITH, "server", folder, "--address", f"127.0.0.1:{free_ports(1)[0]}"]
-        done = subprocess.run(line, env=variables, capture_output=True, text=True, timeout=300, check=False)
-        assert (done.returncode, "an access key of the user 'app'" in done.stderr) == (1, True), done.stderr
+        done = trilith("server", folder, "--address", f"127.0.0.1:{free_ports(1)[0]}", env=variables, code=1)
+        assert "an access key of the user 'app'" in done.stderr
     with server(folder, user="app"):
         block_until((folder / ENDPOINTS_FILE).exists)
         user = Http(Access(read_endpoints(folder).object, key["access_key"], key["secret_key"]))
@@ -109,13 +108,29 @@ def test_the_next_request_after_a_setting_is_served_with_it(folder):
         assert http.s3("HEAD", "/made").status == 200
 
 
-@pytest.mark.guarantee
-def test_the_single_folder_of_an_earlier_release_opens_with_all_contents(folder):
-    (volume,) = volumes.unpack_volume(1, folder)
+@pytest.mark.parametrize("release", [*volumes.OLDER, pytest.param(volumes.NEWEST, marks=pytest.mark.guarantee)])
+def test_the_single_folder_of_an_earlier_release_opens_with_all_contents(folder, release):
+    (volume,) = volumes.unpack_volume(1, folder, release)
     be_patient(volume)
     with server(volume, password=volumes.ROOT[1]):
         block_until((volume / ENDPOINTS_FILE).exists)
-        volumes.verify_volume(1, read_endpoints(volume).object)
+        volumes.verify_volume(1, read_endpoints(volume).object, release)
+
+
+@pytest.mark.parametrize("release", volumes.OLDER)
+def test_four_folders_of_an_older_release_lose_nothing_with_the_first(folder, release):
+    """`test_server_folders.py` has the newest release."""
+    first, *others = volumes.unpack_volume(4, folder, release)
+    be_patient(first)
+    with Server(*reversed(others), first):
+        pass
+    shutil.rmtree(first)
+    first.mkdir()
+    with Server(first, *others) as started:
+        volumes.verify_volume(4, started.url, release)
+        started.wait_ok()
+        assert "cluster.key is on a drive with data" in started.findings()
+    assert all(any(first.glob(name)) for name in ("cluster.key", "meta-1/journal/*", "chunk-1/format"))
 
 
 def test_targets_follow_their_variables(folder):
@@ -146,6 +161,7 @@ def test_a_folder_of_certificates_turns_on_https(folder, tmp_path):
         assert read_endpoints(folder).object.startswith("https://")
 
 
+@pytest.mark.real_starts
 def test_a_fork_looks_like_its_role_and_a_restart_executes_the_installed_program(folder):
     def process(name):
         return Path(f"/proc/{read_pid(folder / 'run' / f'{name}.pid')}")

@@ -10,12 +10,14 @@ from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.ports import free_ports
+from tests.driver import TRILITH
 from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import Service, Store, files_of
 from tests.minio_volumes.plain_files import BUCKETS, IMPOSSIBLE, write_plain_files
 from tests.minio_volumes.volumes import ROOT, SECRET, VARIABLES, access_of_keys, facts_in, shown_version, unpack
 from tests.polling import block_until
-from tests.probe.servers import TRILITH
+from tests.stored import unpack as unpack_stored
+from tests.stored import volumes
 
 pytestmark = pytest.mark.probe
 
@@ -54,6 +56,18 @@ def test_a_takeover_gives_no_false_answer_survives_a_kill_and_changes_no_file(fo
     with Service(TRILITH, drives, VARIABLES, port=first.port) as second:
         assert_served(second.ready(), facts_in(folder))
         assert f"MinIO's files are still in {drive}." in output("status", drive)
+    assert files_of(drives) == files
+
+
+@pytest.mark.parametrize("release", range(5, volumes.NEWEST + 1))
+def test_a_volume_that_an_earlier_release_took_over_opens_with_all_contents(folder, release):
+    unpack_stored(name := f"volume-{release}-of-minio", folder)
+    files = files_of(drives := [folder / "d1"])
+    with Service(TRILITH, drives, VARIABLES) as new:
+        volumes.verify_contents(name, new.ready().url, (ROOT, SECRET))
+        assert_served(new.store, facts_in(folder))
+        assert "copies this data" not in new.said
+        assert f"MinIO's files are still in {drives[0]}." in output("status", drives[0])
     assert files_of(drives) == files
 
 

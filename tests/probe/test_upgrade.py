@@ -16,10 +16,11 @@ from cluster.exit_codes import CommandExit
 from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from cluster.text import plural
 from metaraft.rows.schema import LEVEL
+from tests.driver import Http
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
-from tests.probe.conftest import Http, status_text
+from tests.probe.conftest import status_text
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 from tests.stored import make, make_3, unpack
@@ -69,6 +70,7 @@ def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number:
             assert contents == recorded_contents(number)
 
 
+@pytest.mark.sample("1", "2", "3", str(len(RELEASES)), rest="soak")
 @pytest.mark.parametrize("number", range(1, len(RELEASES) + 1))
 def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, folder: Path) -> None:
     cluster = without_steward(stored_cluster(f"cluster-{number}", folder))
@@ -84,6 +86,7 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
         cluster.down()
 
 
+@pytest.mark.sample("1", "3", rest="soak")
 @pytest.mark.parametrize("number", [number for number, release in enumerate(RELEASES, 1) if release.level < 4])
 def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
     extract_source(RELEASES[number - 1].commit, source := folder.with_name("release"))
@@ -119,29 +122,35 @@ def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_pack
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
 
 
-def test_the_cluster_of_level_4_is_recovered_from_its_mirror_and_its_packs(folder: Path) -> None:
-    unpack("cluster-4", old := folder.with_name("old"))
+@pytest.mark.parametrize("number", range(4, len(RELEASES) + 1))
+def test_the_cluster_of_a_release_is_recovered_from_its_mirror_and_its_packs(number: int, folder: Path) -> None:
+    unpack(f"cluster-{number}", old := folder.with_name("old"))
     shutil.rmtree(old / "meta-1")
     disks = [disk.rename(folder.with_name(disk.name)) for disk in sorted(old.glob("chunk-?"))]
     assert all(any(disk.glob("packs/*.pack")) for disk in disks)
     options = [f"--cluster-key-file={old}/cluster.key", *(f"--disk={disk}" for disk in disks)]
-    check_return_of_cluster_4(folder, "recover", str(folder), "--yes", *options)
+    check_return(number, folder, "recover", str(folder), "--yes", *options)
 
 
-def test_the_full_backup_of_level_4_is_restored(folder: Path) -> None:
-    unpack("full-backup-of-cluster-4", backup := folder.with_name("backup"))
+@pytest.mark.parametrize("number", range(4, len(RELEASES) + 1))
+def test_the_full_backup_of_a_release_is_restored(number: int, folder: Path) -> None:
+    unpack(f"full-backup-of-cluster-{number}", backup := folder.with_name("backup"))
     keys = f"--cluster-key-file={backup}/cluster.key", f"--credentials-file={backup}/credentials.json"
-    check_return_of_cluster_4(folder, "backup", "restore", str(backup), str(folder), "--members=1", "--apis=1", *keys)
+    check_return(number, folder, "backup", "restore", str(backup), str(folder), "--members=1", "--apis=1", *keys)
 
 
-def check_return_of_cluster_4(folder: Path, *command: str) -> None:
+def check_return(number: int, folder: Path, *command: str) -> None:
     """The command starts a cluster in `folder` that has the recorded contents, and the keys of its users."""
     cluster = LocalCluster(folder)
     try:
         done = cluster.command(*command, "--port=0", "--admin-port=0", check=False)
         assert done.returncode == CommandExit.OK, done.stdout + done.stderr
-        assert cluster.status()["level"] == 4
-        assert bodies(read_contents(str(folder), 4)).items() >= bodies(recorded_contents(4)).items()
+        level = RELEASES[number - 1].level
+        assert cluster.status()["level"] == level
+        contents, recorded = read_contents(str(folder), level), recorded_contents(number)
+        assert bodies(contents).items() >= bodies(recorded).items()
+        for call in (call for call in recorded if call.startswith("list_object_versions originals")):
+            assert contents[call] == recorded[call]
         compressed = Http(cluster.access())("GET", "/buckets/compressed").json
         assert compressed["compressed_bytes"] < compressed["bytes"] // 10
         check_rights(cluster)

@@ -45,6 +45,11 @@ _RESOURCES_OF_LEVEL_4 = {
     "operator": ("/users/ann/limits",),
 }
 
+_RESOURCES_OF_LEVEL_5 = {
+    "object": ("/buckets/originals/changes?since=start&wait=0", "/buckets/originals/versions"),
+    "operator": ("/declaration",),
+}
+
 _OF_THE_JOB = ("renaming", "renamed")
 """Buckets with hundreds of objects, which the test of the job reads."""
 
@@ -63,6 +68,9 @@ def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
         _read_level_3(calls, s3, folder)
     if level >= 4:
         _read_resources(calls, folder, _RESOURCES_OF_LEVEL_4)
+    if level >= 5:
+        _read_resources(calls, folder, _RESOURCES_OF_LEVEL_5)
+        _read_versions(calls, s3, Cluster(folder).json("GET", "/buckets/originals/alias?at=monday")["alias"])
     return calls.as_json()
 
 

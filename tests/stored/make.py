@@ -22,7 +22,7 @@ that has `fill-2`. In a checkout of bb3c8c7, with this folder in place of its `t
     .venv/bin/trilith up /tmp/old --detach
     .venv/bin/python -m tests.stored.contents /tmp/old > tests/stored/contents-2.json
 
-`make_3.py` and `make_4.py` made the later ones. `set_hashes.py` says how the set hashes of all clusters were recorded.
+`make_3.py` and `record.py` made the later ones. `set_hashes.py` says how the set hashes of all clusters were recorded.
 
 The keys in them are used only by these clusters. The constants below describe what the functions write.
 """
@@ -82,6 +82,15 @@ CAROL = ("CAROLSKEY", "the-secret-of-carol")
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "the key of the customer, 32 long"}
 """The arguments for objects whose keys begin with `sse-c`."""
 
+GIVEN_IDS = {
+    "inline": "0b1f7e5c-93f4-4a4e-8d57-1f0e2a6c9b11",
+    "chunk": "3HL4kqtJlcpXroDTDmJ.rmSpXd3dIbrHY",
+    "assembled": "00000000000000070123456789abcdef",
+    "marker": "7c2d9a40-5b1e-4f63-a8c7-d3e4f5a6b7c8",
+    "null": "null",
+}
+"""The keys of the bucket `originals` from level 5 on, each with the id that one of its versions was given."""
+
 
 class Cluster:
     """Sends requests with the root key. Each must succeed, or fail with the status `refused`."""
@@ -102,9 +111,10 @@ class Cluster:
         """Send a native request whose body and response are JSON or empty."""
         return json.loads(self.native(method, target, b"" if body is None else json.dumps(body).encode()) or "null")
 
-    def s3(self, method: str, target: str, body: bytes = b"", *, refused: int = 0) -> str:
+    def s3(self, method: str, target: str, body: bytes = b"", *, refused: int = 0, headers: Any = None) -> str:
         """Send an S3 request; returns the body of the response."""
-        lines = self._signer.headers(method, target, body).splitlines()
+        more = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
+        lines = (self._signer.headers(method, target, body, more) + more).splitlines()
         return self._send(method, target, body, refused, dict(line.split(": ", 1) for line in lines))
 
     def _send(self, method: str, target: str, body: bytes, refused: int, headers: dict[str, str]) -> str:

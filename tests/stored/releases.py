@@ -25,6 +25,7 @@ RELEASES = (
     Release("bb3c8c731acc23e9e05c54ae159dff47cd20b98e", "0.1.0", 2),
     Release("dbe15e1d948ce901e0bd51c6b107f21ac6eb863e", "0.1.0", 3),
     Release("fbce56c27d91cbef3015bbd3b705bcd2f4555509", "0.2.0", 4),
+    Release("dc667c001752021f2c68dad6c146a2cbc1fe653e", "0.3.0", 5),
 )
 """The oldest first. Release number N has `interface-N.json` and `cluster-N.tar.xz` in this folder."""
 

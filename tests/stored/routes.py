@@ -44,6 +44,8 @@ _HEALTH = [
         for method in ("GET", "HEAD")
         for check in ("live", "ready", "cluster", "cluster/read")
     ),
+    Step("GET /minio/health/status", 200),
+    Step("GET /.well-known/trilith/ports.json", 200, '"numbers"'),
     Step("GET /.well-known/trilith/ca.pem", 404, "issued no certificate"),
 ]
 
@@ -214,6 +216,8 @@ _OPERATOR_API = [
     Step("DELETE /notifications/default", 200, '"rules":[]', query="?id=n"),
     Step("DELETE /targets/n", 204),
     Step("GET /backups/schedules", 200, '"schedules":[]'),
+    Step("POST /backups/ls", 400, "$.after", {"after": 7}),
+    Step("POST /backups/get", 400, "$.into", {"into": 7}),
     Step("GET /backups/get", 200, '"running":false'),
     Step("DELETE /backups/get", 204),
     Step("POST /checks", 400, "$.repair", {"repair": 7}),  # a check needs a cluster of real processes
@@ -227,6 +231,7 @@ _OPERATOR_API = [
     Step("POST /disks/chunk-1/drain", 200, "CannotDrain", {"plan": True}),
     Step("POST /disks/chunk-1/remove", 200, "NotDrained", {"plan": True}),
     Step("GET /hosts", 200, '"hosts":['),
+    Step("GET /logs", 200, '"cursor"'),
     Step("GET /trace", 200, '"requests":['),
     Step("GET /openapi.json", 200, '"/status"'),
 ]
@@ -234,6 +239,10 @@ _OPERATOR_API = [
 _CONSOLE = [
     Step("GET /", 302, "location: /console/"),
     Step("GET /console", 302, "location: /console/"),
+    Step("GET /login", 302, "location: /console/"),
+    Step("GET /browser/b", 302, "#/buckets/bucket"),
+    Step("GET /oauth_callback", 302, "location: console/?code=n", query="?code=n"),
+    Step("GET /console/objects/b/k", 403, "its own links"),
     Step("GET /console/", 200, "text/html"),
     Step("HEAD /console/", 200, "text/html"),
     Step("GET /console/main.js", 200, "javascript"),
@@ -254,6 +263,7 @@ _CONSOLE = [
     Step("POST /console/api/links", 200, "X-Amz-Signature", {"bucket": "bucket", "key": "k"}),
     Step("POST /console/api/zip", 200, '"ticket"', {"bucket": "bucket", "keys": ["k"]}),
     Step("POST /console/zip", 200, "application/zip", b"{ticket}"),
+    Step("GET /console/api/offers", 200, '"pages":[', query="?bucket=bucket"),
     Step("GET /console/api/endpoint", 200, '"region"'),
     Step("GET /console/api/credentials", 403, "from an issuer"),
     Step("GET /console/api/ldap", 200, '"offered":false'),

@@ -1,15 +1,11 @@
 """Computes the set hashes of a stored cluster: that of its database, and that after each entry of its journal.
 
-`set-hashes.json` has the results of the program that made each cluster:
-
-    .venv/bin/python -m tests.stored.set_hashes cluster-2
-
+`set-hashes.json` has the results of the program that made each cluster, as `record` computes them.
 For 4288a60 the imports and the calls of `Store` were changed to the names that they have in that commit.
 """
 
 import contextlib
 import json
-import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -71,10 +67,13 @@ def _state(store: Store) -> dict[str, Any]:
     return {"applied": facts.applied, "level": facts.level, "rows": facts.rows, "set hash": facts.set_hash}
 
 
-if __name__ == "__main__":
+def record(name: str) -> None:
+    """Add the hashes of a stored cluster to `set-hashes.json`."""
     with tempfile.TemporaryDirectory() as made:
-        unpack(sys.argv[1], Path(made))
+        unpack(name, Path(made))
         state = of_database(Path(made))
         replayed, history = of_journal(Path(made), state["applied"])
     assert replayed == state
-    json.dump({"state": state, "history": history}, sys.stdout)
+    file = Path(__file__).with_name("set-hashes.json")
+    entry = f' "{name}": {{\n  "state": {json.dumps(state)},\n  "history": {json.dumps(history)}\n }}'
+    file.write_text(file.read_text().removesuffix("\n}\n") + f",\n{entry}\n}}\n")

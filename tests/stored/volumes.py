@@ -1,7 +1,7 @@
-"""The volumes that `trilith server` of 0.2.0 left after SIGTERM, and a check of their contents. `make_4.py` made them.
+"""The volumes that `trilith server` of each release from number 4 on left after SIGTERM, and a check of their contents.
 
-The archives have all files unchanged, so `cluster.toml` of four folders has absolute paths below `/tmp/four/volume-4`.
-Each folder was a file system of its own.
+`record.py` made them. The archives have all files unchanged, so `cluster.toml` of four folders has absolute paths, such
+as below `/tmp/four/volume-4`. Each folder was a file system of its own.
 """
 
 import json
@@ -17,6 +17,7 @@ from botocore.exceptions import ClientError
 from tests.stored import unpack
 from tests.stored.contents import read_by_s3
 from tests.stored.make import client_at
+from tests.stored.releases import RELEASES
 
 ROOT = ("shop", "the-secret-of-shop")
 VARIABLES = {"MINIO_ROOT_USER": ROOT[0], "MINIO_ROOT_PASSWORD": ROOT[1]}
@@ -31,13 +32,18 @@ _BLOCK = Random(4).randbytes(1001)
 OBJECTS = {"inline": b"inline", "packed": 20 * _BLOCK, "file": 1100 * _BLOCK, "encrypted": 5 * _BLOCK}
 """The bucket `photos`. The key `k` of the bucket `versions` has the first three as its versions."""
 
-NAMES = {1: "volume-4-one-folder", 4: "volume-4-four-folders"}
-"""The names of the archive and of its contents file, by the number of folders."""
+*OLDER, NEWEST = range(4, len(RELEASES) + 1)
+"""The numbers of the releases that have volumes."""
 
 
-def unpack_volume(count: int, parent: Path) -> list[Path]:
+def name_of(count: int, release: int) -> str:
+    """The name of the archive and of the contents file, for the volume of `count` folders of a release's number."""
+    return f"volume-{release}-{ {1: 'one-folder', 4: 'four-folders'}[count] }"
+
+
+def unpack_volume(count: int, parent: Path, release: int = NEWEST) -> list[Path]:
     """Unpack the volume of `count` folders into `parent`, and return the folders `d1`, `d2`, ..."""
-    unpack(NAMES[count], parent)
+    unpack(name_of(count, release), parent)
     return [parent / f"d{number}" for number in range(1, count + 1)]
 
 
@@ -46,12 +52,17 @@ def read_volume(endpoint: str, root: tuple[str, str] = ROOT) -> dict[str, Any]:
     return read_by_s3(client_at(endpoint, "s3", root), client_at(endpoint, "iam", root))
 
 
-def verify_volume(count: int, endpoint: str, root: tuple[str, str] = ROOT) -> None:
-    """Assert that the server at the URL `endpoint` has exactly the contents of that volume. Changes nothing."""
-    recorded = json.loads(Path(__file__).with_name(f"{NAMES[count]}.json").read_text())
+def verify_contents(name: str, endpoint: str, root: tuple[str, str] = ROOT) -> None:
+    """Assert that the server at the URL `endpoint` has exactly what a contents file has. Changes nothing."""
+    recorded = json.loads(Path(__file__).with_name(f"{name}.json").read_text())
     found = read_volume(endpoint, root)
     for call in recorded | found:
         assert found.get(call) == recorded.get(call), f"{call}: {found.get(call)}, but recorded {recorded.get(call)}"
+
+
+def verify_volume(count: int, endpoint: str, release: int = NEWEST) -> None:
+    """Assert that the server has the contents, the user and the setting of that volume. Changes nothing."""
+    verify_contents(name_of(count, release), endpoint)
     reader = client_at(endpoint, "s3", READER)
     for key, data in OBJECTS.items():
         assert reader.get_object(Bucket="photos", Key=key)["Body"].read() == data, key
