@@ -5,6 +5,7 @@ The metadata is in memory (`tests.metaraft.memory_member`), unless a test asks f
 
 import base64
 import contextlib
+import json
 import shutil
 import sys
 import tempfile
@@ -22,11 +23,12 @@ from api.process import start_services
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
-from cluster.identity import Credentials, NodeIdentity
+from cluster.identity import Credentials, NodeIdentity, write_cluster_keys
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits, Timings
 from cluster.log import redirect
 from cluster.oidc import OidcConfig
+from cluster.sealing import ClusterKeys
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
@@ -115,11 +117,26 @@ class WholeCluster:
         """A GET with some headers."""
         return await self.call("GET", path, headers={name.replace("_", "-"): value for name, value in headers.items()})
 
+    async def done(self, method: str, path: str, document: object = None, **options: Any) -> Any:
+        """A request with a JSON document that must succeed. Returns the response's document, if it has one."""
+        answer = await self.call(method, path, None if document is None else json.dumps(document).encode(), **options)
+        assert answer.status < 300, answer.body
+        return answer.json if answer.body else None
+
+    async def commit(self, command: Any) -> Any:
+        return await self.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+
+    async def read(self, query: Any) -> Any:
+        return await self.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S)
+
+    def write_key(self, key: bytes = CLUSTER_KEY) -> None:
+        """Write the file with the cluster key, which commands and stewards read."""
+        write_cluster_keys(self.config.path(self.config.identity.cluster_key), ClusterKeys(key))
+
     async def wait_for_copies(self, key: str, copies: int) -> None:
         """Wait until each chunk of an object in the bucket `default` has `copies` replicas in the metadata."""
-        query = GetObject(bucket="default", key=key)
         await until(
-            lambda: self.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S),
+            lambda: self.read(GetObject("default", key)),
             lambda found: all(len(holders) >= copies for holders in found.holders.values()),
         )
 

@@ -6,35 +6,25 @@ from pathlib import Path
 
 import pytest
 import trio
-from click.testing import CliRunner
 from msgspec.structs import replace
 
 from api.admin.action import connected
 from api.backup.add import add_run
 from api.backup.opening import open_destination
-from api.cli.main import main
 from cluster.config import FILE_NAME, dump
-from cluster.identity import write_cluster_keys
 from cluster.local.restored import Restored, Snapshot, write_restored
-from cluster.sealing import ClusterKeys
 from metaraft.backup.restore import prepare_from
 from metaraft.backup.runs import find_record
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import Dereference
 from tests.api import whole_cluster
-from tests.api.cli.served import NO_KEYS
-from tests.api.whole_cluster import CLUSTER_KEY, running_cluster
+from tests.api.cli.served import invoke
+from tests.api.whole_cluster import running_cluster
 from tests.replicas import replicas_below
 
 
 def body_of(key):
     return key.encode().ljust(10, b".") * 1000
-
-
-def trilith(*words, code=0):
-    done = CliRunner().invoke(main, [*map(str, words)], env=NO_KEYS, catch_exceptions=False)
-    assert done.exit_code == code, done.output
-    return done
 
 
 def flip(file, offset=100):
@@ -47,12 +37,12 @@ async def blocking(function, *arguments, **options):
     return await trio.to_thread.run_sync(partial(function, *arguments, **options))
 
 
-class Site:
+class BackedUpCluster:
     def __init__(self, cluster, folder):
         self.cluster, self.config, self.folder = cluster, cluster.config, folder
         self.base = Path(self.config.base)
         (self.base / FILE_NAME).write_text(dump(self.config))
-        write_cluster_keys(self.base / "cluster.key", ClusterKeys(CLUSTER_KEY))
+        cluster.write_key()
 
     async def put(self, *keys):
         for key in keys:
@@ -60,8 +50,8 @@ class Site:
 
     async def delete(self, *keys):
         for key in keys:
-            assert (await self.cluster.call("DELETE", f"/objects/{key}")).status < 300
-        await self.cluster.apps.meta.commit(Dereference(1000), deadline=trio.current_time() + 60)
+            await self.cluster.done("DELETE", f"/objects/{key}")
+        await self.cluster.commit(Dereference(1000))
 
     async def assert_readable(self, *keys):
         for key in keys:
@@ -84,7 +74,7 @@ class Site:
         return await blocking(add_run, self.config, str(self.folder), keep, **options)
 
     async def command(self, *words, code=0):
-        return await blocking(trilith, *words, "--dir", self.base, code=code)
+        return await blocking(invoke, *words, "--dir", self.base, code=code)
 
     def files(self, kind):
         return sorted(filter(Path.is_file, (self.folder / "trilith-backup" / kind).rglob("*")))
@@ -93,7 +83,7 @@ class Site:
 @asynccontextmanager
 async def running_site(folder, **options):
     async with running_cluster(members=1, **options) as cluster:
-        yield Site(cluster, folder)
+        yield BackedUpCluster(cluster, folder)
 
 
 @asynccontextmanager

@@ -14,7 +14,8 @@ from api.backup.opening import canonical, open_destination
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Corrupt, Refused
 from cluster.sealing import key_id
-from tests.api.backup.site import body_of, trilith
+from tests.api.backup.site import body_of
+from tests.api.cli.served import invoke
 
 KEY = bytes(32)
 KEYS = {key_id(KEY): KEY}
@@ -92,7 +93,7 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
     with tarfile.open(Path(__file__).parents[2] / "stored" / "full-backup-1.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     key = tmp_path / "cluster.key"
-    assert "every byte" in trilith("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
+    assert "every byte" in invoke("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
     with open_destination(str(tmp_path / name), tmp_path, key_file=key) as destination:
         catalog, run = Catalog(destination), destination.choose(None)
         packs = catalog.select(destination.chunk_ids(run)).by_pack()

@@ -30,7 +30,8 @@ from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.objects import ListedVersion
-from tests.api.backup.site import blocking, body_of, flip, running_site, trilith
+from tests.api.backup.site import blocking, body_of, flip, running_site
+from tests.api.cli.served import invoke
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS
 from tests.seeded import random_bytes
@@ -116,9 +117,9 @@ async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, 
             assert (digest, "AES256" in headers.values()) == (hashlib.sha256(bodies[key]).hexdigest(), True)
         shutil.copy(site.base / "cluster.key", tmp_path)
     words = ("backup", "get", site.folder, "all", tmp_path / "out")
-    said = (await blocking(trilith, *words, code=8)).stderr
+    said = (await blocking(invoke, *words, code=8)).stderr
     assert (said.count("--cluster-key-file"), said.count("--customer-key")) == (10, 5)
-    await blocking(trilith, *words, "--cluster-key-file", tmp_path / "cluster.key", "--customer-key", key_file)
+    await blocking(invoke, *words, "--cluster-key-file", tmp_path / "cluster.key", "--customer-key", key_file)
     assert files_in(tmp_path / "out") == bodies
 
 
@@ -241,12 +242,12 @@ def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
         with tarfile.open(STORED / f"{name}.tar.xz") as archive:
             archive.extractall(tmp_path / name[-1], filter="data")
     for name in ("plain", "encrypted"):
-        done = trilith(
+        done = invoke(
             "backup", "get", tmp_path / "1" / name, "default/a", "-", f"--cluster-key-file={tmp_path}/1/cluster.key"
         )
         assert done.stdout_bytes == body_of("a")
     backup = tmp_path / "4"
-    assert "compressed" in json.loads(trilith("backup", "ls", backup, "--json").stdout)["buckets"]
+    assert "compressed" in json.loads(invoke("backup", "ls", backup, "--json").stdout)["buckets"]
     with (
         open_destination(str(backup), tmp_path, key_file=backup / "cluster.key") as destination,
         open_run(destination, None) as saved,

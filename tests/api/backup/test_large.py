@@ -18,7 +18,8 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import version_key, versions_key
-from tests.api.backup.site import blocking, running_site, trilith
+from tests.api.backup.site import blocking, running_site
+from tests.api.cli.served import invoke
 from tests.clients.other_stores import minio
 
 OBJECTS = 100_000
@@ -59,7 +60,7 @@ async def test_one_object_comes_without_the_content_of_others(tmp_path, monkeypa
         if store == "minio":
             access = stack.enter_context(minio(tmp_path))
             place = f"{access.endpoint}/ready"
-            monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+            monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
             monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
             monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
         async with running_site(place) as site:
@@ -68,9 +69,7 @@ async def test_one_object_comes_without_the_content_of_others(tmp_path, monkeypa
         with open_destination(place, tmp_path, key_file=key) as destination:
             run = add_objects(destination)
         monkeypatch.setattr(Destination, "fetch", note_fetch)
-        await blocking(
-            trilith, "backup", "get", place, "default/files/777", tmp_path / "out", "--cluster-key-file", key
-        )
+        await blocking(invoke, "backup", "get", place, "default/files/777", tmp_path / "out", "--cluster-key-file", key)
     assert [file.read_bytes() for file in (tmp_path / "out").iterdir()] == [body_of(777)]
     assert [size for kind, size in fetched if kind == "packs"] == [len(body_of(777)) + OVERHEAD_BYTES]
     assert sum(kind == "states" for kind, _ in fetched) < run.metadata_parts

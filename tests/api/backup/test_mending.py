@@ -22,7 +22,8 @@ from metaraft.backup import runs
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup, SetBackupSchedule, StartBackup
 from metaraft.protocol.locks import DAY_MS, BucketLock, DefaultRetention
-from tests.api.backup.site import blocking, flip, restored_site, running_site, trilith
+from tests.api.backup.site import blocking, flip, restored_site, running_site
+from tests.api.cli.served import invoke
 from tests.api.s3.permissions.users import user
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import CLUSTER_KEY
@@ -108,7 +109,7 @@ async def test_a_verdict_lasts_until_the_chunk_is_sent_again(tmp_path, monkeypat
         await site.put("a")
         first = (await site.add()).run.name
         flip(*site.files("packs"))
-        await blocking(trilith, "backup", "verify", tmp_path, "--read", code=8)  # it finds the cluster by itself
+        await blocking(invoke, "backup", "verify", tmp_path, "--read", code=8)  # it finds the cluster by itself
         assert (await site.record()).failed.code == "BackupDamaged"
         await site.command("backup", "verify", tmp_path, code=8)
         await site.delete("a")
@@ -179,7 +180,7 @@ async def test_a_run_waits_for_a_living_run_and_replaces_a_killed_one(tmp_path, 
 @pytest.mark.exhaustive
 async def test_a_schedule_sends_everything_anew_if_the_key_of_the_earlier_runs_is_gone(tmp_path, monkeypatch):
     async with running_site(tmp_path) as other, served(other.cluster) as access:
-        monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+        monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
         async with running_site(url := f"{access.endpoint}/default") as site:
@@ -210,7 +211,7 @@ async def test_a_key_that_cannot_see_whether_its_bucket_is_locked_is_reported(ma
                 lambda: s3.send("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
             )
         key = await user(other.cluster, "backup", {"Effect": "Allow", "Action": actions, "Resource": "*"})
-        monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+        monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", key.access)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", key.secret)
         async with running_site(f"{access.endpoint}/vault") as site:
@@ -232,7 +233,7 @@ async def test_in_a_locked_bucket_old_files_stay_locked_as_long_as_the_newest_ru
         return {path: lock_in(s3.headers("HEAD", path)).retention.until_ms for path in paths}
 
     with minio(tmp_path) as access, S3Client(access) as s3:
-        monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+        monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
         s3.send("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()

@@ -21,7 +21,8 @@ from cluster.sealing import ClusterKeys, FormerKey
 from metaraft.protocol.commands.backups import BackupSchedule, StartBackup
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListChunks
-from tests.api.backup.site import blocking, body_of, flip, restored_site, running_site, trilith
+from tests.api.backup.site import blocking, body_of, flip, restored_site, running_site
+from tests.api.cli.served import invoke
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import CLUSTER_KEY
 
@@ -97,7 +98,7 @@ async def test_damage_is_named_before_anything_is_created_and_a_later_run_repair
             intact, is_pack = file.read_bytes(), "packs" in file.parts
             for damage in (lambda one: flip(one, 40), lambda one: one.write_bytes(b"")):
                 damage(file)
-                done = await blocking(trilith, "backup", "restore", site.folder, tmp_path / "new", code=7)
+                done = await blocking(invoke, "backup", "restore", site.folder, tmp_path / "new", code=7)
                 assert ("lost: default/a" if is_pack else file.name) in done.stderr
                 assert [*tmp_path.iterdir()] == [site.folder]
             file.write_bytes(intact)
@@ -194,7 +195,7 @@ async def test_a_run_and_its_removal_that_end_at_any_change_leave_whole_runs_and
 @pytest.mark.slow
 async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_runs(tmp_path, monkeypatch):
     async with running_site(tmp_path) as other, served(other.cluster) as access:
-        monkeypatch.setattr("tests.api.backup.site.NO_KEYS", {})
+        monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
         url, newer = f"{access.endpoint}/default/a b", bytes(32)
@@ -208,7 +209,7 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
             await site.command("cluster-key", "remove")
             shutil.copy(site.base / "cluster.key", tmp_path)
         assert CLUSTER_KEY.hex() not in (tmp_path / "cluster.key").read_text()
-        await blocking(trilith, "backup", "verify", url, "--read", "--cluster-key-file", tmp_path / "cluster.key")
+        await blocking(invoke, "backup", "verify", url, "--read", "--cluster-key-file", tmp_path / "cluster.key")
 
         def stored():
             with S3Client(access) as client:

@@ -21,16 +21,13 @@ def ids(numbers):
     return tuple(number.to_bytes(16) for number in sorted(numbers))
 
 
-class Site:
+class TieredCluster:
     def __init__(self, cluster):
-        self.cluster, self.meta = cluster, cluster.apps.meta
+        self.cluster, self.meta, self.read = cluster, cluster.apps.meta, cluster.read
 
     async def commit(self, command):
-        await self.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        await self.cluster.commit(command)
         await self.cluster.apps.nodes.space.read(since=trio.current_time())
-
-    async def read(self, query):
-        return await self.meta.read(query, deadline=trio.current_time() + PATIENCE_S)
 
     async def add_class(self):
         await self.commit(AddClass("STANDARD_IA", Coded(2, 1), ids(COLD)))
@@ -53,10 +50,10 @@ class Site:
             return await until(lambda: self.disks_of(key), lambda found: len(found) == len(pool & {*found}) == files)
 
     async def status(self):
-        return (await self.cluster.call("GET", "/status", app=self.cluster.apps.operator)).json
+        return await self.cluster.done("GET", "/status", app=self.cluster.apps.operator)
 
 
 @asynccontextmanager
 async def running_site():
     async with running_cluster(chunkds=7, stewards=1) as cluster:
-        yield Site(cluster)
+        yield TieredCluster(cluster)

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from api.steward.inventory import InventoryReports
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
-from tests.api.native.jobs.site import Site, running_site
+from tests.api.native.jobs.site import JobCluster, running_site
 from tests.api.whole_cluster import KEY
 
 ONE = "/inventories/one"
@@ -25,7 +25,7 @@ def configuration(target=(), **more):
     } | more
 
 
-class InventorySite(Site):
+class InventoryCluster(JobCluster):
     async def add(self, key=KEY, **more):
         await self.done("PUT", ONE, configuration(**more), key)
 
@@ -62,4 +62,4 @@ class InventorySite(Site):
 async def inventory_site(**options):
     async with running_site(**{"chunkds": 3} | options) as site:
         await site.cluster.put("/buckets/reports")
-        yield InventorySite(site.cluster)
+        yield InventoryCluster(site.cluster)

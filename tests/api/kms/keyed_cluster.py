@@ -6,20 +6,17 @@ from unittest.mock import patch
 from urllib.parse import urlencode
 
 import trio
-from click.testing import CliRunner, Result
+from click.testing import Result
 
 from api.cli.check import command
-from api.cli.main import main
 from api.s3.protocol import xml
 from api.steward.rewrapping import Rewrapping
-from cluster.identity import write_cluster_keys
-from cluster.sealing import ClusterKeys
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.objects import GetObject
+from tests.api.cli.served import as_root, invoke
 from tests.api.s3.signed_client import Client, code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
-from tests.polling import PATIENCE_S
 
 SSE = "x-amz-server-side-encryption"
 KEY_ID = f"{SSE}-aws-kms-key-id"
@@ -54,9 +51,7 @@ class Keyed:
         return await self.cluster.call(method, path, sent, app=self.cluster.apps.operator)
 
     async def done(self, method: str, path: str, body: dict | None = None):
-        answer = await self.operator(method, path, body)
-        assert answer.status < 300, answer.body
-        return answer.json if answer.body else None
+        return await self.cluster.done(method, path, body, app=self.cluster.apps.operator)
 
     async def add(self, name: str, **fields) -> dict:
         return await self.done("POST", "/kms", {"name": name, **fields})
@@ -83,8 +78,7 @@ class Keyed:
         return code(await self.root("POST", f"/default/{key}?uploadId={upload}", document))
 
     async def version(self, key: str):
-        query = GetObject("default", key)
-        return (await self.cluster.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S)).version
+        return (await self.cluster.read(GetObject("default", key))).version
 
     async def rewrap(self) -> None:
         """One step of the steward's job."""
@@ -93,17 +87,15 @@ class Keyed:
 
     async def check(self, *scope: str, cluster_key: bytes = CLUSTER_KEY) -> tuple[int, str]:
         """The exit code and output of `trilith check --read`. A member in memory has no database for the counters."""
-        config = self.cluster.config
-        write_cluster_keys(config.path(config.identity.cluster_key), ClusterKeys(cluster_key))
-        with patch.multiple(command, config_of=lambda _: config, compare_counters=lambda _: WrongCounters()):
-            done = await trio.to_thread.run_sync(
-                lambda: CliRunner().invoke(main, ["check", "--read", *scope], catch_exceptions=False)
-            )
+        self.cluster.write_key(cluster_key)
+        with patch.multiple(
+            command, config_of=lambda _: self.cluster.config, compare_counters=lambda _: WrongCounters()
+        ):
+            done = await trio.to_thread.run_sync(lambda: invoke("check", "--read", *scope, code=None))
         return done.exit_code, done.output
 
     async def trilith(self, *arguments: str, given: str | None = None, env: dict | None = None) -> Result:
-        """Run a command. Those of `kms` get the operator port."""
-        keys = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "TRILITH_DIR": "", "VAULT_TOKEN": ""}
+        """Run a command, whatever its exit code. Those of `kms` get the operator port."""
         async with served(self.cluster, operator=arguments[0] == "kms") as access:
-            line = [*arguments, "--endpoint", access.endpoint]
-            return await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, line, given, keys | (env or {})))
+            run = as_root("--endpoint", access.endpoint, VAULT_TOKEN="")
+            return await run(*arguments, code=None, given=given, **env or {})

@@ -12,16 +12,15 @@ import trio
 
 from api.events.targets import seal_credentials
 from api.s3.protocol import xml
-from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import Target
-from tests.api.cli.served import NO_KEYS, Trilith
+from tests.api.cli.served import as_root
 from tests.api.s3.local_dialect import completion
 from tests.api.s3.signed_client import Client
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.polling import until
 
 ENABLED = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 LOCK = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
@@ -96,14 +95,13 @@ class Wire:
             nursery.start_soon(until_closed, down)
 
 
-class Site:
+class ReplicatingCluster:
     """A cluster with the versioned bucket `data`. Other sites reach it at `url`, through `wire`."""
 
     def __init__(self, cluster, access, wire, url):
         self.cluster, self.access, self.wire, self.url = cluster, access, wire, url
         self.s3 = Client(cluster, ACCESS, SECRET)
-        keys = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
-        self.trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": access.endpoint})
+        self.trilith = as_root(AWS_ENDPOINT_URL=access.endpoint)
 
     async def ok(self, method, target, body=b"", headers=None):
         answer = await self.s3(method, target, body, headers)
@@ -128,12 +126,11 @@ class Site:
     async def add_target(self, other, name="far", *, key=(ACCESS, SECRET), bucket="data", **fields):
         sealed = seal_credentials(self.cluster.apps.sealer, name, key[1])
         target = Target(name, "s3", other.url, key[0], sealed, bucket=bucket, **fields)
-        await self.cluster.apps.meta.commit(SetTarget(target), deadline=trio.current_time() + PATIENCE_S)
+        await self.cluster.commit(SetTarget(target))
 
     async def change_target(self, name):
-        meta, deadline = self.cluster.apps.meta, trio.current_time() + PATIENCE_S
-        (target,) = (await meta.read(GetTarget(name), deadline=deadline)).targets
-        await meta.commit(SetTarget(target), deadline=deadline)
+        (target,) = (await self.cluster.read(GetTarget(name))).targets
+        await self.cluster.commit(SetTarget(target))
 
     async def replicate(self, *rules):
         """Set the rules, and start the steward."""
@@ -193,13 +190,11 @@ class Site:
 @asynccontextmanager
 async def site(*, foreign=False, stewards=1, **options):
     async with running_cluster(stewards=stewards, **options) as cluster, served(cluster) as access:
-        key_file = cluster.config.path(cluster.config.identity.cluster_key)
-        key_file.touch(0o600)
-        key_file.write_bytes(ClusterKeys(CLUSTER_KEY).encode())
+        cluster.write_key()
         wire = Wire(int(access.endpoint.rpartition(":")[2]), foreign)
         async with trio.open_nursery() as nursery:
             (listener,) = await nursery.start(partial(trio.serve_tcp, wire.forward, 0, host="127.0.0.1"))
-            found = Site(cluster, access, wire, f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
+            found = ReplicatingCluster(cluster, access, wire, f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
             await found.ok("PUT", "/data")
             await found.ok("PUT", "/data?versioning", ENABLED)
             yield found

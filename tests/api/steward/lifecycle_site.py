@@ -26,7 +26,7 @@ def days(count, **conditions):
     return {"Filter": conditions, "Expiration": {"Days": count}}
 
 
-class Site:
+class ExpiringBucket:
     """The bucket `b`, at noon of day 0. Each `work` is that of a new steward."""
 
     def __init__(self, versioning=None):

@@ -28,13 +28,13 @@ from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import Kind, bucket_key
-from tests.api.steward.lifecycle_site import DAY_MS, Site, days, encoded
+from tests.api.steward.lifecycle_site import DAY_MS, ExpiringBucket, days, encoded
 from tests.api.steward.local_steward import steward
 from tests.metaraft.metadata import COPIES, put
 
 
 async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_conditions():
-    site = Site()
+    site = ExpiringBucket()
     for key, data, tags in (("a/1", b"12", {"t": "1"}), ("a/2", b"1", {"t": "1"}), ("a/3", b"123", {"t": "1"})):
         site.do(replace(put(key, data), tags=tags))
     site.do(replace(put("a/4", b"12"), tags={"t": "2"}))
@@ -47,7 +47,7 @@ async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_cond
 
 
 async def test_a_version_is_compared_only_with_the_rules_for_its_tags(monkeypatch):
-    site, compared, matches = Site(), [], _Enabled.matches
+    site, compared, matches = ExpiringBucket(), [], _Enabled.matches
     monkeypatch.setattr(_Enabled, "matches", lambda rule, *facts: compared.append(rule) or matches(rule, *facts))
     for key in ("1", "2", "900"):
         site.do(replace(put(key, b"x"), tags={"other": "1", "days": key}))
@@ -57,7 +57,7 @@ async def test_a_version_is_compared_only_with_the_rules_for_its_tags(monkeypatc
 
 
 async def test_a_date_in_the_past_applies_at_once_and_keeps_applying():
-    site = Site()
+    site = ExpiringBucket()
     site.fill(2)
     site.rules({"Expiration": {"Date": "2020-01-01"}})
     assert await site.work() == []
@@ -68,7 +68,7 @@ async def test_a_date_in_the_past_applies_at_once_and_keeps_applying():
 
 @pytest.mark.parametrize("versioning", ["enabled", "suspended"])
 async def test_a_versioned_object_gets_a_marker_which_goes_last(versioning):
-    site = Site(versioning)
+    site = ExpiringBucket(versioning)
     site.do(put("k"))
     site.rules(days(1) | {"NoncurrentVersionExpiration": {"NoncurrentDays": 3}})
     assert await site.work(2) == ["k:marker", "k:4"][: 2 if versioning == "enabled" else 1]
@@ -77,7 +77,7 @@ async def test_a_versioned_object_gets_a_marker_which_goes_last(versioning):
 
 
 async def test_old_versions_go_when_both_their_age_and_their_number_are_exceeded():
-    site = Site("enabled")
+    site = ExpiringBucket("enabled")
     for day, size in ((0.5, 1), (0.6, 2), (5, 3), (6, 4), (7, 5)):
         site.at(day)
         site.do(put("k", bytes(size)))
@@ -87,7 +87,7 @@ async def test_old_versions_go_when_both_their_age_and_their_number_are_exceeded
 
 
 async def test_a_key_with_more_versions_than_a_page_goes_whole_in_one_scan():
-    site = Site("enabled")
+    site = ExpiringBucket("enabled")
     for _ in range(STEP_ROWS + 10):
         site.do(put("k"))
     site.do(DeleteObject("b", "k"))
@@ -98,7 +98,7 @@ async def test_a_key_with_more_versions_than_a_page_goes_whole_in_one_scan():
 
 
 async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_across_restarts():
-    site, count = Site(), 2 * STEP_ROWS + 100
+    site, count = ExpiringBucket(), 2 * STEP_ROWS + 100
     site.fill(count, "in/")
     site.fill(50, "out/")
     site.rules(days(30, Prefix="in/"), days(40, Prefix="in/0"))
@@ -121,7 +121,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
 
 @pytest.mark.exhaustive
 async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autojump_clock):
-    site = Site()
+    site = ExpiringBucket()
     site.fill(4 * STEP_ROWS)
     site.rules(days(30))
     for number in range(50):
@@ -150,7 +150,7 @@ async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autoj
 
 
 async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backlog():
-    site = Site()
+    site = ExpiringBucket()
     site.do(CreateBucket("broken", "owner", COPIES))
     site.do(SetLifecycle("broken", b"\xc1"))
     site.fill(1)
@@ -163,7 +163,7 @@ async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backl
 
 
 async def test_the_worker_fails_until_unreadable_rules_are_replaced(autojump_clock):
-    site, workers = Site(), WorkerStates()
+    site, workers = ExpiringBucket(), WorkerStates()
     site.do(SetLifecycle("b", b"\xc1"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_workers, [Expiration(site.meta, Timings()).worker(0)], Timings(), workers)
@@ -178,7 +178,7 @@ async def test_the_worker_fails_until_unreadable_rules_are_replaced(autojump_clo
 
 
 async def test_rules_go_with_their_bucket_and_equal_rules_let_a_scan_continue():
-    site = Site()
+    site = ExpiringBucket()
     site.rules(days(1))
     first = site.meta.state.ask(GetLifecycle("b"))
     site.rules(days(1))
@@ -188,7 +188,7 @@ async def test_rules_go_with_their_bucket_and_equal_rules_let_a_scan_continue():
 
 
 async def test_check_finds_a_missing_row_of_rules():
-    site = Site()
+    site = ExpiringBucket()
     site.rules(days(1))
     rows = site.meta.state.rows
     assert compare(rows).lifecycle == []
@@ -197,7 +197,7 @@ async def test_check_finds_a_missing_row_of_rules():
 
 
 async def test_a_locked_version_goes_after_its_retention_in_real_days_however_short_the_day_of_rules_is():
-    site = Site("enabled")
+    site = ExpiringBucket("enabled")
     site.do(SetBucketLock("b", BucketLock(DefaultRetention("GOVERNANCE", days=2))))
     site.do(put("k"))
     site.rules(days(1) | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}})

@@ -15,7 +15,7 @@ from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.results import Expired
-from tests.api.steward.lifecycle_site import DAY_MS, Site, days, encoded
+from tests.api.steward.lifecycle_site import DAY_MS, ExpiringBucket, days, encoded
 from tests.metaraft.metadata import disk_id, put
 
 IA, GLACIER = "STANDARD_IA", "GLACIER"
@@ -26,7 +26,7 @@ def moves(conditions=ANY_SIZE, **days_by_class):
     return {"Filter": conditions, "Transitions": [{"Days": n, "StorageClass": to} for to, n in days_by_class.items()]}
 
 
-class Classes(Site):
+class Classes(ExpiringBucket):
     def __init__(self, versioning=None):
         super().__init__(versioning)
         for number in (1, 2, 3):

@@ -38,6 +38,13 @@ PAUSE_S = 0.02
 """Pause between a client's buckets: there may be 10,000."""
 
 
+async def run_replacement(operator: Operator, config: Config, node: MemberConfig, tell, address: str = "") -> None:
+    """Replace or add a member, or do the rest of that."""
+    plan = noted(config, node) or make_note(config, node, address=address, other_host=False)
+    with trio.fail_after(PATIENCE_S):
+        await Replacement(operator, node, plan, tell).run()
+
+
 @dataclass
 class NewBuckets:
     """The buckets that a load has created."""
@@ -57,7 +64,7 @@ class NewBuckets:
 
 
 @dataclass
-class Site:
+class LoadedMembers:
     """Members under load, and an operator."""
 
     config: Config
@@ -89,10 +96,7 @@ class Site:
 
     async def replace(self, name: str, *, address: str = "", tell: Callable[[str], None] | None = None) -> None:
         """Do a replacement, or the rest of one."""
-        node = self.node(name)
-        plan = noted(self.config, node) or make_note(self.config, node, address=address, other_host=False)
-        with trio.fail_after(PATIENCE_S):
-            await Replacement(self.operator, node, plan, tell or self.tell).run()
+        await run_replacement(self.operator, self.config, self.node(name), tell or self.tell, address)
 
     async def wipe(self, name: str) -> None:
         """The machine is lost with its disk."""
@@ -121,12 +125,12 @@ class Site:
 
 
 @asynccontextmanager
-async def site(*, members: int = 3) -> AsyncIterator[Site]:
+async def site(*, members: int = 3) -> AsyncIterator[LoadedMembers]:
     """So many processes, and two clients that load them."""
     with cluster_folder(members=members) as config, processes_of(config) as processes:
         processes.start(*(member.slot for member in config.member))
         async with client_of(config) as client, connected(config, identity(config, "operator")) as operator:
-            cluster = Site(config, processes, client, operator, NewBuckets())
+            cluster = LoadedMembers(config, processes, client, operator, NewBuckets())
             steps = [partial(cluster.load.create, client, f"load-{number}") for number in (1, 2)]
             async with load_in_tasks(*steps, pause_s=PAUSE_S):
                 await cluster.load.more()
@@ -135,7 +139,7 @@ async def site(*, members: int = 3) -> AsyncIterator[Site]:
             await until(cluster.status, equal_rows)
 
 
-async def leader(site: Site) -> int:
+async def leader(site: LoadedMembers) -> int:
     """The leader."""
     return (await site.operator.leader()).slot
 

@@ -22,10 +22,8 @@ from metaraft.members.folders import prepare_successor
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note, note_file
 from metaraft.protocol.commands.steward import RaiseLevel
-from tests.metaraft.cluster import (
-    soon,
-)
-from tests.metaraft.members.loaded_members import Site, all_answer, leader, site
+from tests.metaraft.cluster import soon
+from tests.metaraft.members.loaded_members import LoadedMembers, all_answer, leader, site
 from tests.polling import PATIENCE_S, until
 
 pytestmark = pytest.mark.probe
@@ -54,6 +52,7 @@ async def test_a_wiped_member_is_refused_until_it_is_replaced() -> None:
         cluster.processes.start(*({1, 3} - set(cluster.processes.running)))
 
 
+@pytest.mark.simulated
 async def test_a_lost_member_can_only_be_recreated_as_a_successor() -> None:
     async with site() as cluster:
         await cluster.wipe("meta-2")
@@ -65,7 +64,7 @@ async def test_a_lost_member_can_only_be_recreated_as_a_successor() -> None:
         await cluster.replace("meta-2")
 
 
-def _with_the_old_disk(site: Site, name: str) -> Path:
+def _with_the_old_disk(site: LoadedMembers, name: str) -> Path:
     """The configuration of a host on which a member's old disk returned: the same name, another listen address."""
     [aside] = site.folder(name).parent.glob(f"{name}.retired-*")
     node = msgspec.structs.replace(site.node(name), directory=str(aside), listen="unix:s/old")
@@ -91,6 +90,7 @@ async def test_a_replaced_leader_transfers_leadership_and_its_old_disk_no_longer
         assert {status.slot: status.term for status in await cluster.status()} == before
 
 
+@pytest.mark.simulated
 async def test_a_replacement_interrupted_anywhere_is_completed_by_the_same_command() -> None:
     class Interrupted(Exception):
         pass
@@ -118,6 +118,7 @@ async def test_a_replacement_interrupted_anywhere_is_completed_by_the_same_comma
         assert not note_file(cluster.config, cluster.node("meta-3")).exists()
 
 
+@pytest.mark.simulated
 async def test_a_member_moves_to_another_address_and_all_others_find_it() -> None:
     async with site() as cluster:
         await cluster.replace("meta-1", address="unix:s/moved")
@@ -129,6 +130,7 @@ async def test_a_member_moves_to_another_address_and_all_others_find_it() -> Non
         assert (await cluster.operator.members())[0].address == "unix:s/moved"
 
 
+@pytest.mark.simulated
 async def test_a_member_moves_to_another_host_where_its_folder_is_created() -> None:
     async with site() as cluster:
         node, there = cluster.node("meta-3"), "unix:s/there"
@@ -155,7 +157,7 @@ def _file(config: Config, *members: MemberConfig) -> Path:
     return file
 
 
-async def transfer(cluster: Site, to: int) -> None:
+async def transfer(cluster: LoadedMembers, to: int) -> None:
     """Repeat a transfer while its target is still starting or catching up."""
     with trio.fail_after(PATIENCE_S):
         while True:
@@ -190,7 +192,7 @@ async def test_a_replacement_that_would_cost_the_quorum_is_refused() -> None:
         assert [member.state for member in await cluster.operator.members()] == ["voter"] * 3
 
 
-def _level_command(site: Site, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def _level_command(site: LoadedMembers, *arguments: str) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", site.config.base, *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
 
@@ -225,9 +227,10 @@ async def test_members_are_upgraded_one_by_one_and_then_the_level_is_raised() ->
 
 
 @pytest.mark.long
-async def test_members_are_wiped_and_replaced_again_and_again() -> None:
+@pytest.mark.parametrize("turns", [3, pytest.param(20, marks=pytest.mark.soak)])
+async def test_members_are_wiped_and_replaced_again_and_again(turns: int) -> None:
     async with site() as cluster:
-        for turn in range(20):
+        for turn in range(turns):
             name = f"meta-{turn % 3 + 1}"
             await cluster.wipe(name)
             await cluster.load.more(5)

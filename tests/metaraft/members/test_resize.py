@@ -14,8 +14,6 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.sections import write_members
 from metaraft.members.operator import Operator, connected
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import make_note
 from metaraft.members.resize import next_name, next_promotion, promote_joining, remove_slot, set_address
 from metaraft.protocol.addresses import MEMBERS_FILE, added_member, write_listen
 from metaraft.protocol.client import MetaClient
@@ -25,11 +23,12 @@ from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.raft.membership import AddLearner, ChangeAddress, Membership, RemoveSlot, SlotAssignment
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.cluster import Members, client_of, cluster_folder, equal_rows, identity, members_of, soon
+from tests.metaraft.members.loaded_members import run_replacement
 from tests.polling import until
 
 
 @dataclass
-class Site:
+class ResizedMembers:
     """A running cluster. `first` is the configuration that it was created with, which `client` has too."""
 
     first: Config
@@ -47,8 +46,7 @@ class Site:
                 self.members.config = load(Path(self.first.base, FILE_NAME))
                 self.nursery.start_soon(self.members.start, slot)
 
-        plan = make_note(self.first, node, address=node.listen, other_host=False)
-        await Replacement(self.operator, node, plan, start).run()
+        await run_replacement(self.operator, self.first, node, start, node.listen)
         return await promote_joining(self.operator)
 
     async def serves(self, client: MetaClient | None = None) -> None:
@@ -61,14 +59,14 @@ class Site:
 
 
 @asynccontextmanager
-async def site(members: int, level: int = LEVEL) -> AsyncIterator[Site]:
+async def site(members: int, level: int = LEVEL) -> AsyncIterator[ResizedMembers]:
     with cluster_folder(level=level, members=members) as config:
         async with (
             members_of(config) as (running, client),
             connected(config, identity(config, "meta-1")) as operator,
             trio.open_nursery() as nursery,
         ):
-            cluster = Site(config, running, client, operator, nursery)
+            cluster = ResizedMembers(config, running, client, operator, nursery)
             await cluster.serves()
             yield cluster
 

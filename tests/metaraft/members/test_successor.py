@@ -11,9 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import trio
-from click.testing import CliRunner
 
-from api.cli.main import main
 from api.cli.metadata.member import folder_to_be, needed, replace
 from cluster.config import FILE_NAME, Config, MemberConfig, UnixAddress
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -21,7 +19,6 @@ from cluster.exit_codes import RoleExit
 from metaraft.members import replace as replacing
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor
 from metaraft.members.operator import LEADER_S, Operator, connected
-from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import (
     MADE_SUFFIX,
     Plan,
@@ -36,8 +33,10 @@ from metaraft.members.replacement_state import (
 from metaraft.protocol.addresses import new_address
 from metaraft.raft.membership import Change, PromoteLearner, SlotAssignment
 from metaraft.storage.member_folder import initial_membership
+from tests.api.cli.served import invoke
 from tests.metaraft.cluster import Members, cluster_folder, identity, members_of
-from tests.polling import PATIENCE_S, until
+from tests.metaraft.members.loaded_members import run_replacement
+from tests.polling import until
 
 FIRST, SECOND = "1" * 32, "2" * 32
 
@@ -47,7 +46,7 @@ class Interrupted(Exception):
 
 
 @dataclass
-class Site:
+class LostMember:
     """Three members in this trio run, and an operator who replaces the third."""
 
     members: Members
@@ -69,10 +68,7 @@ class Site:
 
     async def replace(self, tell: Callable[[str], None] | None = None) -> None:
         """Do a replacement, or the rest of one."""
-        config = self.members.config
-        plan = noted(config, self.node) or make_note(config, self.node, address="", other_host=False)
-        with trio.fail_after(PATIENCE_S):
-            await Replacement(self.operator, self.node, plan, tell or self.tell).run()
+        await run_replacement(self.operator, self.members.config, self.node, tell or self.tell)
 
     async def assignments(self) -> dict[int, SlotAssignment]:
         """The slot assignments."""
@@ -80,7 +76,7 @@ class Site:
 
 
 @asynccontextmanager
-async def site() -> AsyncIterator[Site]:
+async def site() -> AsyncIterator[LostMember]:
     """Three members; the third has lost its disk."""
     with cluster_folder() as config:
         async with (
@@ -88,7 +84,7 @@ async def site() -> AsyncIterator[Site]:
             connected(config, identity(config, "operator")) as operator,
             trio.open_nursery() as nursery,
         ):
-            cluster = Site(members, operator, nursery)
+            cluster = LostMember(members, operator, nursery)
             await members.stop(3)
             shutil.rmtree(cluster.folder)
             yield cluster
@@ -257,8 +253,7 @@ def test_only_one_command_at_a_time_uses_a_members_folder(command: str, argument
     with cluster_folder() as config:
         node, folder = some_member(config)
         with sole_command(config, node):
-            done = CliRunner().invoke(main, ["member", command, *arguments, "--dir", config.base])
-            assert done.exit_code == 1
+            done = invoke("member", command, *arguments, "--dir", config.base, code=1)
             assert "ReplacementUnderWay" in done.stderr
         assert not folder.exists()
         assert noted(config, node) is None

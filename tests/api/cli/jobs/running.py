@@ -8,7 +8,7 @@ from api.cli.jobs import following
 from metaraft.rows import jobs
 from metaraft.rows.schema import LEVEL
 from tests.api.cli.served import commands
-from tests.api.native.jobs.site import Site
+from tests.api.native.jobs.site import JobCluster
 
 
 @asynccontextmanager
@@ -17,7 +17,7 @@ async def with_steward(monkeypatch, level=LEVEL):
     monkeypatch.setattr(jobs, "STEPS_MAX", 2)
     monkeypatch.setattr(following, "POLL_S", 0.01)
     async with commands(level=level) as (trilith, cluster), trio.open_nursery() as nursery:
-        site = Site(cluster)
+        site = JobCluster(cluster)
         site.steward = trio.Lock()
 
         async def steward():

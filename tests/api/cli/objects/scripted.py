@@ -2,17 +2,17 @@
 
 import json
 
-from click.testing import CliRunner, Result
+from click.testing import Result
 
-from api.cli.main import main
+from tests.api.cli.served import invoke
 from tests.api.client.http_script import Script, Step, answering
 
 KEYS = {"AWS_ACCESS_KEY_ID": "ROOT", "AWS_SECRET_ACCESS_KEY": "root-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
 
 
-def trilith(script: Script, *arguments: str) -> Result:
+def run_on(script: Script, *arguments: str, given: str | None = None) -> Result:
     """Run a command against the scripted server."""
-    return CliRunner().invoke(main, [*arguments, "--endpoint", script.endpoint], env=KEYS)
+    return invoke(*arguments, "--endpoint", script.endpoint, code=None, env=KEYS, given=given)
 
 
 def json_response(**values: object) -> Step:

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.cli.options import Size
-from tests.api.cli.objects.scripted import KEYS, json_response, requests, trilith
+from tests.api.cli.objects.scripted import KEYS, json_response, requests, run_on
 from tests.api.client.http_script import answering, error, scripted
 
 WHEN = "2026-01-02T03:04:05.678Z"
@@ -31,7 +31,7 @@ def test_versions_are_listed_with_their_ids_page_by_page() -> None:
     first = json_response(versions=[version("a\n", "00ff"), version("a\n", "null")], prefixes=["b/"], cursor="c+")
     last = json_response(versions=[version("c", "00fe", deleted=True)], **NOTHING)
     with scripted(first, last) as script:
-        lines = trilith(script, "ls", "--versions", "box").stdout.splitlines()
+        lines = run_on(script, "ls", "--versions", "box").stdout.splitlines()
     assert requests(script) == [
         "GET /buckets/box/versions?limit=1000&delimiter=%2F",
         "GET /buckets/box/versions?limit=1000&delimiter=%2F&cursor=c%2B",
@@ -43,7 +43,7 @@ def test_versions_are_listed_with_their_ids_page_by_page() -> None:
         [WHEN, "deleted", "00fe", "c"],
     ]
     with scripted(first, last) as script:
-        shown = json.loads(trilith(script, "ls", "-r", "--versions", "box/a", "--json").stdout)
+        shown = json.loads(run_on(script, "ls", "-r", "--versions", "box/a", "--json").stdout)
     assert "GET /buckets/box/versions?limit=1000&prefix=a" in requests(script)
     assert [each["version_id"] for each in shown["versions"]] == ["00ff", "null", "00fe"]
     assert shown["prefixes"] == ["b/"]
@@ -56,10 +56,10 @@ def test_versioning_is_shown_enabled_and_suspended() -> None:
         (("suspend",), "PUT", b'{"versioning":"suspended"}', "suspended"),
     ]:
         with scripted(json_response(versioning=state)) as script:
-            assert trilith(script, "versioning", "box", *words).stdout == f"versioning is {state}\n"
+            assert run_on(script, "versioning", "box", *words).stdout == f"versioning is {state}\n"
         assert (requests(script), script.seen[0].body) == ([f"{method} /buckets/box/versioning"], body)
         with scripted(json_response(versioning=state)) as script:
-            shown = json.loads(trilith(script, "versioning", "box", *words, "--json").stdout)
+            shown = json.loads(run_on(script, "versioning", "box", *words, "--json").stdout)
         assert shown == {"bucket": "box", "versioning": state}
 
 
@@ -74,7 +74,7 @@ def test_the_version_option_is_sent(tmp_path: Path) -> None:
     ]:
         first = ["GET /buckets/box/objects/a?metadata=&version=00ff"] if words[0] == "cp" else []
         with scripted(*[step] * (1 + len(first))) as script:
-            assert trilith(script, *words, "--version", "00ff").exit_code == 0
+            assert run_on(script, *words, "--version", "00ff").exit_code == 0
         assert requests(script) == [*first, expected]
         assert script.seen[-1].header("X-Copy-Source-Version") == ("00ff" if words[0] == "cp" else "")
 
@@ -101,15 +101,15 @@ def test_contradictory_and_invalid_options_are_usage_errors(words: tuple[str, ..
 def test_uploads_are_listed_and_aborted() -> None:
     entry = {"upload_id": "cafe", "bucket": "box", "key": "a ü", "created": WHEN}
     with scripted(json_response(uploads=[entry], **NOTHING)) as script:
-        assert trilith(script, "uploads", "ls", "box/a").stdout == f"{WHEN}  cafe  a ü\n"
+        assert run_on(script, "uploads", "ls", "box/a").stdout == f"{WHEN}  cafe  a ü\n"
     assert requests(script) == ["GET /buckets/box/uploads?limit=1000&prefix=a"]
     with scripted(json_response(uploads=[entry], **NOTHING)) as script:
-        assert json.loads(trilith(script, "uploads", "ls", "box", "--json").stdout) == {"uploads": [entry]}
+        assert json.loads(run_on(script, "uploads", "ls", "box", "--json").stdout) == {"uploads": [entry]}
     with scripted(answering(204)) as script:
-        assert trilith(script, "uploads", "abort", "box", "a ü", "cafe").stdout == "aborted cafe of box/a ü\n"
+        assert run_on(script, "uploads", "abort", "box", "a ü", "cafe").stdout == "aborted cafe of box/a ü\n"
     assert requests(script) == ["DELETE /buckets/box/uploads/cafe?key=a%20%C3%BC"]
     with scripted(answering(404, error("NoSuchUpload"))) as script:
-        assert trilith(script, "uploads", "abort", "box", "a", "cafe").exit_code == 3
+        assert run_on(script, "uploads", "abort", "box", "a", "cafe").exit_code == 3
 
 
 def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() -> None:
@@ -125,7 +125,7 @@ def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() 
         answering(204),
     )
     with scripted(*steps) as script:
-        done = trilith(script, "rb", "-r", "box", "--json")
+        done = run_on(script, "rb", "-r", "box", "--json")
     assert json.loads(done.stdout) == {"bucket": "box", "objects_removed": 1}
     assert requests(script) == [
         "GET /buckets/box",

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.api.cli.objects.scripted import json_response, requests, trilith
+from tests.api.cli.objects.scripted import json_response, requests, run_on
 from tests.api.cli.served import commands
 from tests.api.client.http_script import answering, error, scripted
 
@@ -29,11 +29,11 @@ async def test_watch_switches_the_feed_on_and_prints_changes_from_any_point():
 def test_watch_tells_a_user_who_may_not_switch_the_feed_on_what_to_ask_for():
     off = answering(409, error("FeedOff"), headers="Connection: close\r\n")  # a retry would make the outcome unknown
     with scripted(off, answering(403, error("AccessDenied"))) as script:
-        assert "its owner can run `trilith bucket set box --feed`" in trilith(script, "watch", "box").stderr
+        assert "its owner can run `trilith bucket set box --feed`" in run_on(script, "watch", "box").stderr
 
 
 def test_watch_continues_at_its_cursor_until_that_has_expired():
     pages = [json_response(changes=[], cursor=cursor, more=False) for cursor in ("one", "two")]
     with scripted(*pages, answering(410, error("CursorExpired"))) as script:
-        assert trilith(script, "watch", "box").exit_code == 1
+        assert run_on(script, "watch", "box").exit_code == 1
     assert [request.partition("?")[2] for request in requests(script)[1:]] == ["prefix=&since=one", "prefix=&since=two"]

@@ -6,18 +6,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
-from api.cli.main import main
+from tests.api.cli.objects.scripted import KEYS, run_on
+from tests.api.cli.served import invoke
 from tests.api.client.http_script import Script, Step, answering, error, hanging_up, scripted
 
-KEYS = {"AWS_ACCESS_KEY_ID": "ROOT", "AWS_SECRET_ACCESS_KEY": "root-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
 SECRET = "a-secret-of-the-user"
-
-
-def trilith(script: Script, *arguments: str, given: str | None = None) -> Result:
-    """Run a command of `user` against the scripted server."""
-    return CliRunner().invoke(main, ["user", *arguments, "--endpoint", script.endpoint], env=KEYS, input=given)
 
 
 def created(**made: str) -> Step:
@@ -43,7 +37,7 @@ def test_a_generated_key_is_shown_once() -> None:
     made = []
     for _ in range(2):
         with scripted(created(name="ann", id="i", access_key="a")) as script:
-            done = trilith(script, "add", "ann")
+            done = run_on(script, "user", "add", "ann")
         assert done.exit_code == 0
         assert script.seen[0].target == "/users"
         assert script.seen[0].signed_with == "ROOT:root-secret"
@@ -60,7 +54,9 @@ def test_a_given_secret_key_is_sent_and_not_shown(secret_file: Path) -> None:
     for source, standard_input in ((str(secret_file), None), ("-", SECRET), ("-", SECRET + "\nmore")):
         answer = created(name="ann", id="the-id", display_name="Ann ü", email="a@b", access_key="AK")
         with scripted(answer) as script:
-            done = trilith(script, "add", "ann", *given, "--secret-key-file", source, "--json", given=standard_input)
+            done = run_on(
+                script, "user", "add", "ann", *given, "--secret-key-file", source, "--json", given=standard_input
+            )
         assert sent(script) == {
             "name": "ann",
             "access_key": "AK",
@@ -76,7 +72,7 @@ def test_a_given_secret_key_is_sent_and_not_shown(secret_file: Path) -> None:
 def test_a_retry_sends_the_same_request() -> None:
     busy = answering(503, error("NoQuorum"), headers="Retry-After: 0\r\n")
     with scripted(hanging_up, busy, created(name="ann", access_key="a")) as script:
-        done = trilith(script, "add", "ann")
+        done = run_on(script, "user", "add", "ann")
     assert done.exit_code == 0, done.output
     assert len({seen.body for seen in script.seen}) == 1
     assert len({seen.header("Idempotency-Key") for seen in script.seen}) == 1
@@ -87,25 +83,25 @@ def test_an_invalid_secret_file_is_refused_before_anything_is_sent(tmp_path: Pat
     (tmp_path / "secret").write_text(text)
     with scripted(created()) as script:
         for source, given in ((str(tmp_path / "secret"), None), ("-", text)):
-            done = trilith(script, "key", "add", "ann", "--secret-key-file", source, given=given)
+            done = run_on(script, "user", "key", "add", "ann", "--secret-key-file", source, given=given)
             assert done.exit_code == 1
             assert "BadSecret" in done.stderr
             assert SECRET not in done.output
-        missing = trilith(script, "add", "ann", "--secret-key-file", str(tmp_path / "none"))
+        missing = run_on(script, "user", "add", "ann", "--secret-key-file", str(tmp_path / "none"))
         assert missing.exit_code == 3
         assert script.seen == []
-        assert trilith(script, "key", "add", "ann").exit_code == 0  # the one request that the script expects
+        assert run_on(script, "user", "key", "add", "ann").exit_code == 0  # the one request that the script expects
 
 
 def test_keys_and_users_are_added_and_removed(secret_file: Path) -> None:
     with scripted(created(user="a/b", access_key="AK")) as script:
-        done = trilith(script, "key", "add", "a/b", "--access-key", "AK", "--secret-key-file", str(secret_file))
+        done = run_on(script, "user", "key", "add", "a/b", "--access-key", "AK", "--secret-key-file", str(secret_file))
     assert (done.exit_code, script.seen[0].target) == (0, "/users/a%2Fb/keys")
     assert sent(script) == {"access_key": "AK", "secret_key": SECRET}
     assert SECRET not in done.output
     for arguments, target in ((("rm", "a b"), "/users/a%20b"), (("key", "rm", "A/K"), "/keys/A%2FK")):
         with scripted(answering(204)) as script:
-            assert trilith(script, *arguments).exit_code == 0
+            assert run_on(script, "user", *arguments).exit_code == 0
         assert script.seen[0].head.startswith(b"DELETE ")
         assert script.seen[0].target == target
 
@@ -125,7 +121,7 @@ def test_all_pages_are_listed_with_rights_and_keys() -> None:
     )
     steps = [answering(200, json.dumps(page).encode()) for page in pages]
     with scripted(*steps) as script:
-        assert trilith(script, "list").stdout.splitlines() == [
+        assert run_on(script, "user", "list").stdout.splitlines() == [
             "ann (Ann)  all in its own account",
             "  AK1",
             "  AK2",
@@ -135,7 +131,7 @@ def test_all_pages_are_listed_with_rights_and_keys() -> None:
         ]
     assert [seen.target for seen in script.seen] == ["/users?details=true", "/users?details=true&after=ann"]
     with scripted(*steps) as script:
-        users = json.loads(trilith(script, "ls", "--json").stdout)["users"]
+        users = json.loads(run_on(script, "user", "ls", "--json").stdout)["users"]
     assert [user["access_keys"] for user in users] == [["AK1", "AK2"], ["AK3"], []]
 
 
@@ -143,7 +139,7 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
     options = ["--bucket", "photos", "--bucket", "music/2026/", "--rights", "read, Write", "--expires", "30d"]
     for arguments in (["user", "add"], ["key", "add"], ["user", "key", "add"]):
         with scripted(created(access_key="a")) as script:
-            done = CliRunner().invoke(main, [*arguments, "app", *options, "--endpoint", script.endpoint], env=KEYS)
+            done = run_on(script, *arguments, "app", *options)
         assert done.exit_code == 0, done.output
         body = sent(script)
         assert (body["buckets"], body["rights"]) == (["photos", "music/2026/"], ["read", "write"])
@@ -165,18 +161,18 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
     ],
 )
 def test_a_wrong_option_is_refused_with_what_is_allowed(options: list[str], message: str) -> None:
-    done = CliRunner().invoke(main, ["user", "add", "app", *options], env=KEYS)
+    done = invoke("user", "add", "app", *options, code=None, env=KEYS)
     assert done.exit_code == 2
     assert message in done.stderr
 
 
 def test_the_rights_of_a_user_are_replaced() -> None:
     with scripted(answering(204)) as script:
-        done = trilith(script, "set", "a/b", "--bucket", "photos", "--rights", "all")
+        done = run_on(script, "user", "set", "a/b", "--bucket", "photos", "--rights", "all")
     assert done.stdout == "changed a/b\n"
     assert script.seen[0].head.startswith(b"PUT /users/a%2Fb ")
     assert sent(script) == {"buckets": ["photos"], "rights": ["all"]}
-    nothing = CliRunner().invoke(main, ["user", "set", "app"], env=KEYS)
+    nothing = invoke("user", "set", "app", code=None, env=KEYS)
     assert nothing.exit_code == 2
     assert "give --bucket and --rights" in nothing.stderr
 
@@ -187,11 +183,11 @@ def test_a_key_is_changed() -> None:
         (["--active", "--expires", "never"], {"active": True, "expires": None}),
     ):
         with scripted(answering(204)) as script:
-            done = CliRunner().invoke(main, ["key", "set", "A/K", *options, "--endpoint", script.endpoint], env=KEYS)
+            done = run_on(script, "key", "set", "A/K", *options)
         assert done.exit_code == 0, done.output
         assert script.seen[0].head.startswith(b"PUT /keys/A%2FK ")
         assert sent(script) == body
-    nothing = CliRunner().invoke(main, ["key", "set", "AK"], env=KEYS)
+    nothing = invoke("key", "set", "AK", code=None, env=KEYS)
     assert nothing.exit_code == 2
     assert "nothing to change" in nothing.stderr
 
@@ -203,7 +199,7 @@ def test_a_key_is_changed() -> None:
 def test_an_error_does_not_show_the_secret_key(secret_file: Path, status: int, code: str, exit_code: int) -> None:
     for as_json in ((), ("--json",)):
         with scripted(answering(status, error(code))) as script:
-            done = trilith(script, "add", "ann", "--secret-key-file", str(secret_file), *as_json)
+            done = run_on(script, "user", "add", "ann", "--secret-key-file", str(secret_file), *as_json)
         assert done.exit_code == exit_code
         assert code in done.output
         assert SECRET not in done.output
@@ -213,20 +209,20 @@ def test_no_option_accepts_a_secret_key_as_its_value() -> None:
     for arguments in (["add", "ann"], ["key", "add", "ann"]):
         for option in ("--secret-key", "--secret"):
             # an accepted abbreviation would mean --secret-key-file
-            done = CliRunner().invoke(main, ["user", *arguments, option, SECRET], env=KEYS)
+            done = invoke("user", *arguments, option, SECRET, code=None, env=KEYS)
             assert done.exit_code == 2
 
 
 def test_names_that_are_not_utf8_are_refused() -> None:
     for arguments in (["rm", "\udcff"], ["add", "ann", "--display-name", "\udcff"], ["key", "rm", "\udcff"]):
-        done = CliRunner().invoke(main, ["user", *arguments], env=KEYS)
+        done = invoke("user", *arguments, code=None, env=KEYS)
         assert done.exit_code == 2
         assert "not UTF-8" in done.stderr
 
 
 def test_each_command_has_a_help_text() -> None:
     for arguments in ([], ["add"], ["ls"], ["rm"], ["key"], ["key", "add"], ["key", "rm"], ["key", "set"]):
-        done = CliRunner().invoke(main, ["user", *arguments, "--help"])
+        done = invoke("user", *arguments, "--help", code=None)
         assert done.exit_code == 0
         assert "Usage: main user" in done.stdout
 
@@ -234,12 +230,12 @@ def test_each_command_has_a_help_text() -> None:
 def test_a_listing_has_the_arn() -> None:
     page = {"users": [listed("Bob", None) | {"arn": "arn:aws:iam::1:user/Bob"}], "next": None}
     with scripted(answering(200, json.dumps(page).encode())) as script:
-        assert trilith(script, "list").stdout == "Bob  no key  arn:aws:iam::1:user/Bob\n"
+        assert run_on(script, "user", "list").stdout == "Bob  no key  arn:aws:iam::1:user/Bob\n"
 
 
 def test_a_warning_about_a_key_goes_to_standard_error() -> None:
     with scripted(created(access_key="a", warning="app lacks read")) as script:
-        done = trilith(script, "key", "add", "app")
+        done = run_on(script, "user", "key", "add", "app")
     assert (done.exit_code, done.stderr, "lacks" in done.stdout) == (0, "warning: app lacks read\n", False)
 
 
@@ -256,7 +252,7 @@ def test_a_warning_about_a_key_goes_to_standard_error() -> None:
 )
 def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) -> None:
     with scripted(answering(204, headers="x-warning: ann keeps the rights of policy Wide\r\n")) as script:
-        done = trilith(script, "set", "ann", *words.split())
+        done = run_on(script, "user", "set", "ann", *words.split())
     assert sent(script) == body
     assert done.stderr == "warning: ann keeps the rights of policy Wide\n"
 
@@ -265,12 +261,14 @@ def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) 
 def test_rights_in_an_ambiguous_order_are_refused(command: str) -> None:
     words = f"{command} ann --bucket a --bucket b --rights read --bucket c --rights write --rights list"
     with scripted() as script:
-        done = trilith(script, *words.split())
+        done = run_on(script, "user", *words.split())
     assert (done.exit_code, "ambiguous" in done.stderr) == (2, True)
 
 
 def test_rights_that_cannot_be_paired_are_refused() -> None:
     with scripted() as script:
-        done = trilith(script, "add", "ann", "--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all")
+        done = run_on(
+            script, "user", "add", "ann", "--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all"
+        )
     assert done.exit_code == 2
     assert "2 --rights cannot be paired with 3 --bucket" in done.stderr

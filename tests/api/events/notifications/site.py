@@ -9,11 +9,9 @@ import trio
 from api.client.endpoint import Access
 from chaos.harness.http_client import Connection
 from chaos.harness.webhook import Webhook
-from cluster.identity import write_cluster_keys
-from cluster.sealing import ClusterKeys
-from tests.api.cli.served import NO_KEYS, Trilith
+from tests.api.cli.served import as_root
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import CLUSTER_KEY, WholeCluster, running_cluster
+from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.polling import until
 from tests.steady import skipping_idle_time
 
@@ -41,16 +39,16 @@ class Inbox(Webhook):
 
 
 @dataclass
-class Site:
+class NotifyingCluster:
     cluster: WholeCluster
     access: Access
     operator: Access
     nursery: trio.Nursery
     inbox: Inbox = field(default_factory=Inbox)
 
-    async def trilith(self, *words, code=0, **more):
-        keys = {"AWS_ACCESS_KEY_ID": self.access.access_key, "AWS_SECRET_ACCESS_KEY": self.access.secret_key}
-        return await Trilith(NO_KEYS | keys)(*words, "--endpoint", self.operator.endpoint, code=code, **more)
+    @property
+    def trilith(self):
+        return as_root("--endpoint", self.operator.endpoint)
 
     async def json(self, *words, code=0):
         return json.loads((await self.trilith(*words, "--json", code=code)).stdout)
@@ -77,7 +75,7 @@ class Site:
         """Wait until the state of the first bucket of a target is accepted."""
 
         async def look():
-            return (await self.cluster.call("GET", "/targets", app=self.cluster.apps.operator)).json["targets"]
+            return (await self.cluster.done("GET", "/targets", app=self.cluster.apps.operator))["targets"]
 
         return (await self.until(look, lambda found: accept(found[target]["buckets"][0])))[target]["buckets"][0]
 
@@ -90,8 +88,8 @@ async def running_site(*, steward=True, **options):
         served(cluster, operator=True) as operator,
         trio.open_nursery() as nursery,
     ):
-        write_cluster_keys(cluster.config.path(cluster.config.identity.cluster_key), ClusterKeys(CLUSTER_KEY))
-        site = Site(cluster, access, operator, nursery)
+        cluster.write_key()
+        site = NotifyingCluster(cluster, access, operator, nursery)
         await nursery.start(site.inbox.run)
         if steward:
             await cluster.start("steward-1")

@@ -17,7 +17,7 @@ RESTORE = {"kind": "restore", "to": "good"}
 RENAME = {"kind": "rename", "prefix": "a/", "to_prefix": "z/"}
 
 
-class Site:
+class JobCluster:
     def __init__(self, cluster):
         self.cluster = cluster
 
@@ -26,9 +26,7 @@ class Site:
         return await self.cluster.call(method, path if path.startswith("/buckets") else B + path, raw, headers, key=key)
 
     async def done(self, method, path, body=None, key=KEY):
-        answer = await self.send(method, path, body, key)
-        assert answer.status < 300, answer.body
-        return answer.json if answer.body else None
+        return await self.cluster.done(method, path if path.startswith("/buckets") else B + path, body, key=key)
 
     async def put(self, *keys, data=b"good"):
         for key in keys:
@@ -75,4 +73,4 @@ async def running_site(**options):
     async with running_cluster(**{"chunkds": 1} | options) as cluster:
         write_credentials(cluster.config.path(cluster.config.identity.credentials), Credentials(ACCESS, SECRET))
         await cluster.put(B)
-        yield Site(cluster)
+        yield JobCluster(cluster)
