@@ -44,12 +44,14 @@ def trilith(*words, code=0, input="", timeout_s=COMMAND_S, **options):
     return output
 
 
-def spawn(*words, server=None, key=None, enter=(), env=None, **options):
+def spawn(*words, server=None, access=None, key=None, enter=(), env=None, **options):
     """Start a command on a `server`, or else on the test's own host, and return its `Popen`.
 
-    `key` is a user's access key and secret, `enter` is a program that runs the command, and `env` has further
-    variables. The other options are those of `Popen`.
+    `access` has an endpoint and its key, and `key` is another user's access key and secret. `enter` is a program that
+    runs the command, and `env` has further variables. The other options are those of `Popen`.
     """
+    if access:
+        words, key = (*words, "--endpoint", access.endpoint), key or (access.access_key, access.secret_key)
     keys = {"AWS_ACCESS_KEY_ID": key[0], "AWS_SECRET_ACCESS_KEY": key[1]} if key else {}
     line, variables = [*enter, *TRILITH, *map(str, words)], {**os.environ, **keys, **(env or {})}
     return (server.popen if server else subprocess.Popen)(line, env=variables, **options)
@@ -107,10 +109,10 @@ class Running:
         self.process.wait()
 
 
-def wait(look, accept=bool, timeout_s=90 if IS_SEEDED else 240, *, retried=()):
+def wait(look, accept=bool, timeout_s=90 if IS_SEEDED else 240, *, retried=(), pause_s=None):
     """Poll `look` until `accept` accepts its value, and return that value. An error in `retried` is a failed attempt.
 
-    Virtual time allows longer pauses than real time.
+    Without a `pause_s` the pauses grow, and virtual time allows longer ones than real time.
     """
     began = time.monotonic()
     while True:
@@ -121,4 +123,4 @@ def wait(look, accept=bool, timeout_s=90 if IS_SEEDED else 240, *, retried=()):
             seen = error
         waited_s = time.monotonic() - began
         assert waited_s < timeout_s, seen
-        time.sleep(1 + waited_s / 10 if IS_SEEDED else min(0.02 + waited_s / 20, 0.5))
+        time.sleep(pause_s or (1 + waited_s / 10 if IS_SEEDED else min(0.02 + waited_s / 20, 0.5)))

@@ -15,13 +15,13 @@ from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.presigned import presigned_link
 from tests.clients.environments import program
+from tests.driver import TRILITH, trilith
 from tests.folders import DISK, short_folder
 from tests.migration.facts import differences, read_facts
 from tests.migration.filling import admin, configure, fill, put
 from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import ENCODING, VARIABLES, Service, files_of
 from tests.polling import block_until
-from tests.probe.servers import TRILITH, trilith
 
 pytestmark = pytest.mark.clients
 
@@ -74,7 +74,7 @@ def filled(originals):
 
 
 def status(folder):
-    return trilith("status", folder).stdout
+    return trilith("status", folder, code=None)
 
 
 def damage(folder, key):
@@ -84,6 +84,7 @@ def damage(folder, key):
         file.write(b"damage")
 
 
+@pytest.mark.sample("minio@2024.12-1", "minio-4", rest="soak")
 @pytest.mark.parametrize("drives", [1, 4])
 @pytest.mark.parametrize("release", RELEASES)
 def test_clients_see_the_same_and_minio_serves_its_unchanged_files_again(filled, release, drives):
@@ -123,9 +124,9 @@ def test_drives_may_fail_before_and_after_and_nothing_is_copied_again(filled):
         shutil.rmtree(one / ".trilith")
     words = re.search(r"`\S+ (recover .*)`", volume.trilith().refusal())[1].split()
     try:
-        assert "made cluster" in trilith(*words, "--yes", "--port=0", "--admin-port=0").stdout
+        assert "made cluster" in trilith(*words, "--yes", "--port=0", "--admin-port=0", code=None)
     finally:
-        trilith("down", third)
+        trilith("down", third, code=None)
     with volume._replace(folders=[third, last]).trilith() as new:
         block_until(lambda: "Trilith " in new.said or new.process.poll() is not None)
         assert [new.store.send("GET", f"/plain/{key}").status for key in ("a0", "parts")] == [404, 200], new.said
@@ -142,10 +143,9 @@ def test_a_loss_stops_the_start_until_it_is_accepted_and_a_restore_remembers_it(
     with volume.trilith(TRILITH_ACCEPT_LOSSES="1") as new:
         assert {name.split()[0] for name in volume.differences(new)} == {"/plain/parts"}
         new.store.must("DELETE", "/plain/a0")
-        assert trilith("backup", "add", folder.parent / "backup", "--full", "--dir", folder).returncode == 0
+        trilith("backup", "add", folder.parent / "backup", "--full", "--dir", folder)
     key = (folder / ".trilith").rename(folder.parent / "lost") / "cluster.key"
-    done = trilith("backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}")
-    assert done.returncode == 0, done.stdout
+    trilith("backup", "restore", folder.parent / "backup", "--server", folder, f"--cluster-key-file={key}")
     with volume.trilith() as new:
         assert new.ready().send("GET", "/plain/a0").status == 404
         assert "left out 1 item: plain/parts" in status(folder)
@@ -164,7 +164,7 @@ def test_only_a_change_by_minio_stops_a_later_start_and_its_files_can_go(filled)
         assert "delete .minio.sys, audit, empty" in status(folder)
     with volume.minio() as old:
         put(old.ready(), "/plain/from-minio")
-    assert "MinIO may have run" in trilith("up", folder).stdout
+    assert "MinIO may have run" in trilith("up", folder, code=None)
     value = re.search(r"TRILITH_ACCEPT_LOSSES=([\w-]+)", volume.trilith(TRILITH_ACCEPT_LOSSES="9").refusal())[1]
     with volume.trilith(TRILITH_ACCEPT_LOSSES=value) as new:
         assert new.ready().send("GET", "/plain/from-minio").status == 404
@@ -187,7 +187,7 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled):
     shutil.rmtree(inner / "chunk-1/mirrors")
     for name in ("cluster.toml", "cluster.copy"):
         (inner / name).unlink()
-    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan").stdout
+    assert "only a part of MinIO's data" in trilith("recover", inner, "--plan", code=None)
 
 
 def test_a_stored_target_gets_the_events_of_new_objects_and_none_of_the_copies(tmp_path, request):
@@ -242,10 +242,13 @@ MOMENTS = (
 """Each moment is later in the takeover than the moment before, and the counts begin again with each start."""
 
 
-def test_kills_at_twenty_moments_change_no_result(filled):
+@pytest.mark.sample("some", rest="soak")
+@pytest.mark.parametrize("numbers", [(0, 10, 14, 17, 19), range(len(MOMENTS))], ids=["some", "all"])
+def test_kills_at_many_moments_change_no_result(filled, numbers):
     volume = filled()
     files = files_of(volume.folders)
-    for number, (pattern, count) in enumerate(MOMENTS):
+    for number in numbers:
+        pattern, count = MOMENTS[number]
         with volume.trilith([sys.executable, "-m", "tests.migration.killed", pattern, str(count)]) as new:
             try:
                 block_until(lambda: FROZEN in new.said or "is ready" in new.said or new.process.poll() is not None)

@@ -3,25 +3,12 @@
 import json
 import os
 import subprocess
-import sys
 from dataclasses import replace
 
 from cluster.ports import free_ports
 from cluster.process import end_with_parent
+from tests.driver import TRILITH, Http, trilith
 from tests.polling import block_until
-from tests.probe.conftest import Http
-
-TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
-
-
-def trilith(roles, *words, operator=False):
-    """Run a command with the root key; returns its output."""
-    access = roles.access(operator=operator)
-    keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
-    line = [*TRILITH, *words, "--endpoint", access.endpoint]
-    done = subprocess.run(line, env=os.environ | keys, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 class EdgeProcess:
@@ -32,7 +19,9 @@ class EdgeProcess:
         self.folder = roles.folder.with_name(name)
         self.port, self._admin_port = free_ports(2)
         self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
-        self._token = json.loads(trilith(roles, "edge", "add", name, "--json", operator=True))["token"]
+        self._token = json.loads(trilith("edge", "add", name, "--json", access=roles.access(operator=True)).stdout)[
+            "token"
+        ]
         self._access = replace(roles.access(), endpoint=f"http://127.0.0.1:{self.port}")
         self.http = Http(self._access)
 

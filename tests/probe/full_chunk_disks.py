@@ -1,6 +1,6 @@
 """Fills the disks of a cluster's chunk daemons, deletes objects, and writes again: for `test_full_chunk_disks`.
 
-`python -P -m tests.probe.full_chunk_disks FOLDER objects|orphans [horizon_full_s]` runs in its own mount namespace,
+`python -P -m tests.probe.full_chunk_disks FOLDER objects|orphans|packs` runs in its own mount namespace,
 with the disks on small file systems (tmpfs), and prints a `Report` as JSON.
 """
 
@@ -18,9 +18,10 @@ import msgspec
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES, MIB
+from tests.driver import Http
 from tests.http_response import HttpResponse
+from tests.patience import be_patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 
 NOT_MOUNTED = 3
@@ -160,13 +161,12 @@ def fill_with_packs(cluster: LocalCluster, disks: Disks) -> Report:
     return report
 
 
-def main(folder: str, filling: str, horizon_full_s: str = "") -> None:
+def main(folder: str, filling: str) -> None:
     """Run from the command line."""
     cluster = LocalCluster(Path(folder))
     cluster.command("init", folder, "--chunkds", str(NODES))
     cluster.set_limits(disk_reserve_bytes=16 * MIB, free_bytes_min=MIB, free_percent_min=0)
-    if horizon_full_s:
-        cluster.set_timings(horizon_full_s=float(horizon_full_s))
+    be_patient(cluster.folder, horizon_full_s=4.0)
     disks = Disks(cluster)
     try:
         disks.mount()

@@ -1,25 +1,18 @@
-"""`trilith server` as a real process, and contents for it."""
+"""`trilith server` on given folders, and contents for it."""
 
 import json
-import os
 import re
-import subprocess
-import sys
-import tempfile
 from contextlib import ExitStack
 from functools import cached_property
 from http.client import IncompleteRead
-from pathlib import Path
 from random import Random
 
 from api.client.endpoint import Access
 from cluster.ports import free_ports
+from tests.driver import Http, Running, trilith
 from tests.polling import PATIENCE_S, block_until
-from tests.probe.conftest import Http
 from tests.stored.make import client_at
 from tests.stored.volumes import ROOT, VARIABLES
-
-TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 
 SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
 
@@ -29,57 +22,32 @@ def contents(count):
     return {f"{kind}-{n}": Random(f"{kind}{n}").randbytes(size) for kind, size in SIZES.items() for n in range(count)}
 
 
-def trilith(*words, enter=()):
-    """Run a command. Its `stdout` also has the errors."""
-    line = [*enter, *TRILITH, *words]
-    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    return subprocess.run(line, **output, text=True, check=False, timeout=PATIENCE_S)
-
-
 def refusal(*folders, enter=()):
     """The output of a server that ends by itself with an error."""
-    done = trilith("server", *folders, "--address", "127.0.0.1:0", enter=enter)
-    assert done.returncode > 0, done.stdout
-    assert "Traceback" not in done.stdout
-    return done.stdout
+    done = trilith("server", *folders, "--address", "127.0.0.1:0", enter=enter, code=None, timeout_s=PATIENCE_S)
+    assert done.returncode > 0, done
+    assert "Traceback" not in done
+    return done
 
 
-class Server(ExitStack):
+class Server(Running):
     """A server that has reported its start. Only a `new` one gets the root key by variables."""
 
     def __init__(self, *folders, enter=(), new=False):
-        super().__init__()
         addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
         self.url = f"http://{addresses[0]}"
         self.http, self._operator = (Http(Access(f"http://{one}", *ROOT)) for one in addresses)
-        self._line = [
-            *enter,
-            *TRILITH,
-            "server",
-            *folders,
-            "--address",
-            addresses[0],
-            "--console-address",
-            addresses[1],
-        ]
-        self._variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
+        variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
+        listen = "--address", addresses[0], "--console-address", addresses[1]
+        super().__init__("server", *folders, *listen, enter=enter, env=variables)
 
     def __enter__(self):
         with ExitStack() as stack:
-            self._output = stack.enter_context(tempfile.NamedTemporaryFile())
-            stack.callback(lambda: sys.stderr.write(self.said))
-            self.process = subprocess.Popen(self._line, env=os.environ | self._variables, stderr=self._output)
-            stack.enter_context(self.process)
-            stack.callback(self.process.terminate)
-            outcomes = ("Trilith is ready", "Trilith serves")
-            block_until(lambda: any(map(self.said.__contains__, outcomes)) or self.process.poll() is not None)
-            assert self.process.returncode is None, (self.process.returncode, self.said)
-            self.push(stack.pop_all())
+            stack.push(self)
+            self.wait_for("Trilith (is ready|serves)")
+            assert self.process.poll() is None, self.said
+            stack.pop_all()
         return self
-
-    @property
-    def said(self):
-        return Path(self._output.name).read_text()
 
     @cached_property
     def s3(self):

@@ -11,9 +11,9 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 

@@ -5,12 +5,13 @@ import os
 import re
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from tests.probe.user_commands import as_user
+from tests.driver import trilith
 
 pytestmark = pytest.mark.probe
 
@@ -63,16 +64,18 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     assert policy in policies
 
 
-def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: LocalCluster, tmp_path: Path) -> None:
-    shell(cluster, tmp_path, "trilith bucket add box; echo hello > file; trilith put file box")
-    made = json.loads(shell(cluster, tmp_path, "trilith user add reader --bucket box --rights read,list --json"))
-    key = (made["access_key"], made["secret_key"])
-    assert as_user(cluster, key, "get", "box/file", "-") == "hello\n"
-    as_user(cluster, key, "ls", "box")
-    as_user(cluster, key, "rm", "box/file", code=4)
-    as_user(cluster, key, "ls", "default", code=4)
-    shell(cluster, tmp_path, f"trilith key set {key[0]} --inactive")
-    as_user(cluster, key, "ls", "box", code=4)
+def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: LocalCluster) -> None:
+    as_root = partial(trilith, env={"TRILITH_DIR": str(cluster.folder)})
+    as_root("bucket", "add", "box")
+    as_root("put", "-", "box/file", input="hello\n")
+    made = json.loads(as_root("user", "add", "reader", "--bucket", "box", "--rights", "read,list", "--json").stdout)
+    as_user = partial(trilith, access=cluster.access(), key=(made["access_key"], made["secret_key"]))
+    assert as_user("get", "box/file", "-") == "hello\n"
+    as_user("ls", "box")
+    as_user("rm", "box/file", code=4)
+    as_user("ls", "default", code=4)
+    as_root("key", "set", made["access_key"], "--inactive")
+    as_user("ls", "box", code=4)
 
 
 def test_links_to_any_key_work_with_curl_until_they_expire(cluster: LocalCluster, tmp_path: Path) -> None:

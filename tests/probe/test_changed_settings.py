@@ -5,8 +5,7 @@ import time
 import pytest
 
 from api.client.endpoint import Access
-from tests.driver import KEY, Site
-from tests.probe.conftest import Http
+from tests.driver import KEY, Http, Site
 
 pytestmark = pytest.mark.simulated
 

@@ -1,8 +1,6 @@
 """`trilith check` names exactly what differs between objects, replicas and disks, and is silent under load."""
 
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,13 +16,13 @@ from api.client.http import Client, decode
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
+from tests.driver import Http, trilith
 from tests.load import load_in_threads
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 HORIZON_S = 2.0
 ORPHAN = "ab" * 32
@@ -41,10 +39,8 @@ def running(folder: Path) -> Iterator[Roles]:
         yield roles
 
 
-def check(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    """Run `trilith check`."""
-    line = [sys.executable, "-P", "-m", "api.cli.main", "check", str(folder), *options]
-    return subprocess.run(line, capture_output=True, text=True, check=False, stdin=subprocess.DEVNULL)
+def check(folder: Path, *options: str) -> Any:
+    return trilith("check", folder, *options, code=None)
 
 
 def chunk_files(folder: Path) -> dict[str, list[Replica]]:
@@ -133,7 +129,6 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         roles.wait_cluster_ready()  # its state is `ok`
 
 
-@pytest.mark.simulated
 def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
     with running(folder) as roles:
         http, randoms = Http(roles.access()), [Random(seed) for seed in range(4)]

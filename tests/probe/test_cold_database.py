@@ -25,6 +25,8 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, tree_bytes
 from metaraft.rows.schema import APPLIED_KEY, version_key, versions_key
+from metaraft.server import membership_sync
+from metaraft.storage import database
 from metaraft.storage.inspect import hash_bytes, read_applied
 from metaraft.storage.member_folder import store_directory
 from tests.polling import PATIENCE_S
@@ -32,12 +34,9 @@ from tests.polling import PATIENCE_S
 CGROUPS = Path("/sys/fs/cgroup")
 CONTENT = bytes(500)
 NO_MIRROR = MirrorConfig(enabled=False)  # its first copy would read the whole database
+NEEDS_CGROUPS = pytest.mark.skipif(not os.access(CGROUPS / "blkio", os.W_OK), reason="needs root and cgroups v1")
 
-pytestmark = [
-    pytest.mark.probe,
-    pytest.mark.long,
-    pytest.mark.skipif(not os.access(CGROUPS / "blkio", os.W_OK), reason="needs root, and cgroups of version 1"),
-]
+pytestmark = pytest.mark.probe
 
 
 @pytest.fixture
@@ -135,6 +134,25 @@ async def measure(roles, kind, count, clients, seconds):
     return f"{kind}: {rate:.0f} a second, medians: {', '.join(medians)}"
 
 
+async def assert_only_512_bytes_are_inline(roles, client, bucket):
+    connection = Connection(roles.access(), s3=True)
+    for size, body in ((512, Inline), (513, Parts)):
+        await connection.request("PUT", f"/{bucket}/small", body=bytes(size))
+        found = await client.read(GetObject(bucket, "small"), deadline=trio.current_time() + PATIENCE_S)
+        assert type(found.version.body) is body
+    connection.close_nowait()
+
+
+@pytest.mark.simulated
+async def test_a_large_database_takes_no_more_small_objects(folder):
+    database.cached_bytes_max, membership_sync.LARGE_DATABASE_BYTES_MIN = lambda: 0, 0
+    roles = Roles(folder, Shape(members=1))
+    async with roles.running(), connected_to_members(roles.config) as client:
+        await assert_only_512_bytes_are_inline(roles, client, "default")
+
+
+@NEEDS_CGROUPS
+@pytest.mark.bench
 async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_small_objects(tmp_path):
     roles = Roles(tmp_path, Shape(members=1))
     roles.configure(config := msgspec.structs.replace(roles.config, mirror=NO_MIRROR))
@@ -143,14 +161,12 @@ async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_smal
         async with roles.running(), connected_to_members(config) as client:
             for kind, clients in (("GET", 16), ("PUT", 16), ("LIST", 2)):
                 print(await measure(roles, kind, count, clients, 3))  # noqa: T201
-            connection = Connection(roles.access(), s3=True)
-            for size, body in ((512, Inline), (513, Parts)):
-                await connection.request("PUT", "/fill/small", body=bytes(size))
-                found = await client.read(GetObject("fill", "small"), deadline=trio.current_time() + PATIENCE_S)
-                assert type(found.version.body) is body
-            connection.close_nowait()
+            await assert_only_512_bytes_are_inline(roles, client, "fill")
 
 
+@NEEDS_CGROUPS
+@pytest.mark.long
+@pytest.mark.alone
 async def test_pages_that_do_not_arrive_stall_no_other_request_and_cause_no_election(tmp_path):
     roles = Roles(tmp_path, Shape(members=3))
     timings = Timings(election_timeout_min_s=1.5, election_timeout_max_s=2, leader_fallback_s=2)

@@ -10,11 +10,12 @@ from chaos.bench import comparison
 from chaos.bench.comparison import WORKLOADS, Store, compare
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB
-from tests.probe.conftest import Http
+from tests.driver import Http
 
 pytestmark = pytest.mark.probe
 
 
+@pytest.mark.bench
 async def test_all_workloads_run_on_both_stores(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small = tuple((name, min(clients, 2), min(size, 64 * KIB), make) for name, clients, size, make in WORKLOADS)
     monkeypatch.setattr(comparison, "PART_BYTES", 64 * KIB)

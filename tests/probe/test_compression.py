@@ -1,5 +1,4 @@
-"""Compressed objects on real processes: with the last release that cannot read them, and through backup and
-recovery."""
+"""Compressed objects with the last release that cannot read them, and through backup and recovery."""
 
 import shutil
 from functools import partial
@@ -10,10 +9,10 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 from tests.api.compression.compressing import MIXED, NOISE
+from tests.driver import Http, trilith
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
-from tests.probe.edges import EdgeProcess, trilith
+from tests.probe.edges import EdgeProcess
 from tests.stored.releases import RELEASES, extract_source
 
 pytestmark = pytest.mark.probe
@@ -79,7 +78,7 @@ def test_old_programs_never_take_frames_for_content(folder):
         restart("api-1", old=False)
 
         restart("steward-1", old=True)
-        trilith(roles, "bucket", "set", "default", "--coded", "2+1", "--encrypt", "--existing")
+        trilith("bucket", "set", "default", "--coded", "2+1", "--encrypt", "--existing", access=roles.access())
         for event in ("buckets_converted", "under_replication_counted"):  # it has queued the versions, and goes on
             block_until(partial(roles.log_entries, "steward-1", event))
         # The command makes two changes, and only the second one queues the noise.
@@ -92,22 +91,19 @@ def test_old_programs_never_take_frames_for_content(folder):
         assert_compressed_and_readable(http)
 
 
+@pytest.mark.simulated
 def test_compressed_objects_come_back_from_a_full_backup_and_from_the_disks(folder, tmp_path):
-    def run(cluster, *words):
-        done = cluster.command(*map(str, words), check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-
     with LocalCluster(patient(folder)) as first:
         store_compressed(Http(first.access()))
-        run(first, "backup", "add", tmp_path, "--full", "--dir", folder)
+        trilith("backup", "add", tmp_path, "--full", "--dir", folder)
     for member in ("meta-1", "meta-2"):
         shutil.rmtree(folder / member)
     second = LocalCluster(folder.with_name("second"))
     restore = ("backup", "restore", tmp_path, second.folder, "--cluster-key-file", folder / "cluster.key")
     for cluster, words in ((first, ("recover", folder, "--yes")), (second, (*restore, "--port", 0, "--admin-port", 0))):
         try:
-            run(cluster, *words)
+            trilith(*words)
             assert_compressed_and_readable(Http(cluster.access()))
-            run(cluster, "check", "--dir", cluster.folder, "--read")
+            trilith("check", "--dir", cluster.folder, "--read")
         finally:
-            cluster.command("down", str(cluster.folder), check=False)
+            trilith("down", cluster.folder, code=None)

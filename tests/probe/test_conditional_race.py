@@ -18,12 +18,11 @@ import pytest
 
 from api.s3.protocol import xml
 from chaos.harness.processes import Roles
+from tests.driver import IS_SEEDED, Http
 from tests.http_response import HttpResponse
 from tests.polling import block_until
-from tests.probe.conftest import Http, leader_of
+from tests.probe.conftest import leader_of
 from tests.seeded import random_bytes
-
-pytestmark = pytest.mark.probe
 
 CLIENTS = 16
 OUTCOME_S = 60.0
@@ -102,7 +101,7 @@ class Racers:
     def _kill_leader(self, start: threading.Barrier) -> None:
         leader = leader_of(self._roles)
         start.wait()
-        time.sleep(self._random.uniform(0, 0.03))  # at some point of the race
+        time.sleep(self._random.uniform(0, 0.001 if IS_SEEDED else 0.03))  # at some point of the race
         self._roles.kill(leader)
         self.kills += 1
         self._roles.start(leader)
@@ -146,13 +145,15 @@ def run_rounds(racers: Racers, rounds: int, kill_every: int) -> None:
     assert racers.versions() == expected
 
 
+@pytest.mark.simulated
 def test_exactly_one_of_16_clients_wins_each_race_while_leaders_are_killed(racers: Racers) -> None:
     run_rounds(racers, 6, kill_every=3)
     assert racers.kills == 4
     assert racers.interrupted, "no kill interrupted a race"
 
 
-@pytest.mark.long
+@pytest.mark.probe
+@pytest.mark.soak
 def test_exactly_one_of_16_clients_wins_each_of_many_races_while_leaders_are_killed(racers: Racers) -> None:
     run_rounds(racers, 100, kill_every=4)
     assert racers.kills == 50

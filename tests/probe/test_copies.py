@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests.driver import Http
 from tests.load import load_in_threads
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 

@@ -17,8 +17,8 @@ from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
+from tests.driver import Site, hang, wait
 from tests.polling import block_until, until
-from tests.remedies.site import Site, hang, wait
 from tests.replicas import replicas_below
 
 pytestmark = pytest.mark.simulated
@@ -56,6 +56,7 @@ def end(servers, prefix, number):
     wait(lambda: not any(one in ended for one in running()))
 
 
+@pytest.mark.sample("hosts-kill", every=3, rest="soak")
 @pytest.mark.parametrize("fault", ["kill", "power cut", "stop", "stop, then kill of all daemons", *WHOLE_STOPS])
 @pytest.mark.parametrize(
     "layout", [{"drives": 4}, {"hosts": 3}, {"command": "up", "drives": 4}], ids=["drives", "hosts", "up"]

@@ -16,8 +16,8 @@ import pytest
 
 from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import name_chunk
+from tests.driver import Http
 from tests.patience import patient
-from tests.probe.conftest import Http
 from tests.replicas import Place, Replica
 from tests.seeded import random_bytes
 

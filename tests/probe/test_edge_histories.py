@@ -20,9 +20,10 @@ from api.origin.protocol import CALL, CLIENT, CREDENTIAL, PREFIX
 from chaos.load.contents import Contents
 from chaos.load.history import ABSENT, History
 from chaos.load.linearizability import check_key
+from tests.driver import Http, trilith
 from tests.polling import block_until
-from tests.probe.conftest import Http, leader_of
-from tests.probe.edges import EdgeProcess, trilith
+from tests.probe.conftest import leader_of
+from tests.probe.edges import EdgeProcess
 
 pytestmark = pytest.mark.probe
 
@@ -128,7 +129,7 @@ def test_reads_through_two_edges_are_linearizable_and_have_no_wrong_byte(roles):
     for bucket in ("strict", "kept", "secret"):
         assert origin("PUT", f"/buckets/{bucket}").status == 201
     caching = ("--cache-control", "max-age=86400", "--access", "public-read", "--edge-responses")
-    trilith(roles, "bucket", "set", "kept", *caching)
+    trilith("bucket", "set", "kept", *caching, access=roles.access())
     assert origin("PUT", "/buckets/strict/caching", b'{"cache_control": "max-age=86400"}').status == 200
 
     with EdgeProcess(roles, "large") as large, EdgeProcess(roles, "small", "16MiB") as small:

@@ -11,9 +11,8 @@ from cluster.limits import CHUNK_BYTES
 from tests.api.encryption import reader
 from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
 from tests.api.s3.signed_client import Client
+from tests.driver import Http, trilith
 from tests.patience import patient
-from tests.probe.backup_site import Site
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
@@ -59,16 +58,16 @@ def spellings(value):
 
 @pytest.mark.guarantee
 def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
-    backup, site = folder.parent / "backup", Site(folder)
+    backup = folder.parent / "backup"
     with Roles(patient(folder)) as roles:
         http = Http(roles.access())
         stored = {mode.name: store_objects(http, mode) for mode in MODES}
         send_key_in_failing_requests(http, roles.access())
         for key, data in (("inline", CONTROL), ("chunk", CONTROL * 500)):
             assert http("PUT", f"/objects/{key}", data).status == 201
-        site.trilith("snapshot", "save", backup, "--dir", folder)
+        trilith("snapshot", "save", backup, "--dir", folder)
         (folder / "cluster.key").rename(folder / "moved")
-        assert json.loads(site.trilith("check", "--read", "--json", "--dir", folder))["read"]["corrupt"] == 0
+        assert json.loads(trilith("check", "--read", "--json", "--dir", folder).stdout)["read"]["corrupt"] == 0
         (folder / "moved").rename(folder / "cluster.key")
     hidden = [data for mode in (KMS_DEFAULT, CUSTOMER) for data in stored[mode.name].values()]
     digests = {digest(data).digest() for data in hidden for digest in (hashlib.md5, hashlib.sha256)}

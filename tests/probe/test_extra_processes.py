@@ -18,9 +18,10 @@ import pytest
 from cluster.limits import MIB
 from cluster.local.public import CERTIFICATE, KEY, renew
 from cluster.process import read_pid, start_time
+from tests.driver import trilith
 from tests.load import load_in_threads
 from tests.polling import PATIENCE_S, block_until
-from tests.probe.servers import Server, trilith
+from tests.probe.servers import Server
 from tests.seeded import random_bytes
 from tests.stored.volumes import ROOT
 
@@ -43,8 +44,8 @@ time.thread_time = thread_time
 BEARER = {"authorization": f"Bearer {':'.join(ROOT)}"}
 
 
-class Site(ExitStack):
-    """A server, and clients that never retry."""
+class Clients(ExitStack):
+    """Clients that never retry, and their server."""
 
     def __init__(self, tmp_path):
         super().__init__()
@@ -126,7 +127,7 @@ def open_upload(connection):
 
 @pytest.fixture
 def real(tmp_path, monkeypatch):
-    with Site(tmp_path) as site:
+    with Clients(tmp_path) as site:
         (tmp_path / "sitecustomize.py").write_text(HOOK.format(flag=str(site.flag)))
         monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
         yield site
@@ -134,7 +135,7 @@ def real(tmp_path, monkeypatch):
 
 @pytest.fixture
 def simulated(tmp_path):
-    with Site(tmp_path) as site:
+    with Clients(tmp_path) as site:
         exec(HOOK.format(flag=str(site.flag)), {})
         os.environ["MINIO_PROMETHEUS_AUTH_TYPE"] = "public"
         site.start()
@@ -177,7 +178,7 @@ def test_new_connections_wait_while_all_processes_restart_with_new_settings(real
     with real.busy():
         pid = real.extra_pid()
     with load_in_threads(step, pause_s=0.05):
-        assert trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder).returncode == 0
+        trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder)
     assert start_time(pid) is None
     assert real.server.http.s3("HEAD", "/files").headers["x-amz-bucket-region"] == "eu-north-1"
 
@@ -274,16 +275,15 @@ def test_a_new_cluster_key_waits_for_the_extra_processes(simulated):
     with simulated.busy():
         pid = simulated.extra_pid()
     os.kill(pid, signal.SIGSTOP)
-    assert "api-1 did not read the new keys" in trilith("cluster-key", "rotate", "--dir", simulated.folder).stdout
+    assert "api-1 did not read the new keys" in trilith("cluster-key", "rotate", "--dir", simulated.folder, code=None)
     os.kill(pid, signal.SIGCONT)
-    assert trilith("cluster-key", "rotate", "--dir", simulated.folder).returncode == 0
+    trilith("cluster-key", "rotate", "--dir", simulated.folder)
 
 
 @pytest.mark.simulated
 def test_a_rate_limit_holds_for_all_processes_together(simulated):
     with simulated.busy():
-        done = trilith("bucket", "set", "files", "--limit-requests", "100", "--dir", simulated.folder)
-        assert done.returncode == 0, done.stdout
+        trilith("bucket", "set", "files", "--limit-requests", "100", "--dir", simulated.folder)
     served = []
 
     def step(connection, _number):

@@ -22,15 +22,15 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.local.create import Shape
 from tests.clients.other_stores import minio
+from tests.driver import NEEDED, join, trilith
 from tests.load import load_in_threads
-from tests.patience import be_patient, patient
+from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.hosts import OK_S, Hosts
-from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, entered, trilith
 from tests.replicas import replicas_below
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
+CHANGE_S = 180
 BUCKETS = ("plain", "coded", "encrypted", "locked")
 RETENTION = b"""<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>
 <Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"""
@@ -56,30 +56,19 @@ class S3:
 
 @contextmanager
 def s3_at(host, keys):
-    with entered(host):
+    with host.entered():
         yield S3(Access("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
-
-
-@pytest.fixture
-def hosts(folder):
-    with connected_hosts(4):
-        hosts = Hosts(folder)
-        try:
-            yield hosts
-        finally:
-            for host in (1, 2, 3, 4):
-                hosts.lose(host)
 
 
 def body_of(name, size):
     return Random(name).randbytes(size)
 
 
-def populate(hosts, host, s3):
+def populate(host, s3):
     """Returns the buckets to compare, with the alias of a snapshot."""
-    hosts.run(host, "bucket", "add", "coded", "--coded", "2+1")
+    host.run("bucket", "add", "coded", "--coded", "2+1")
     s3("PUT", "/encrypted")
-    hosts.run(host, "bucket", "set", "encrypted", "--encrypt")
+    host.run("bucket", "set", "encrypted", "--encrypt")
     s3("PUT", "/plain")
     s3("PUT", "/locked", bucket_object_lock_enabled="true")
     for bucket in BUCKETS:
@@ -88,7 +77,7 @@ def populate(hosts, host, s3):
     until = f"{datetime.now(UTC) + timedelta(days=9):%Y-%m-%dT%H:%M:%SZ}"
     s3("PUT", "/locked/70000", body_of("2", 70_000), object_lock_mode="COMPLIANCE", object_lock_retain_until_date=until)
     s3("DELETE", "/locked/100")
-    alias = hosts.run(host, "bucket", "snapshot", "encrypted", "monday").split()[-1]
+    alias = host.run("bucket", "snapshot", "encrypted", "monday").stdout.split()[-1]
     s3("DELETE", "/encrypted/70000")
     return (*BUCKETS, alias)
 
@@ -106,20 +95,20 @@ def state_of(s3, buckets):
     return found
 
 
-def back_up_under_changes(hosts, host, s3, destination):
+def back_up_under_changes(host, s3, destination):
     """Between the saved state and its first chunk, objects are deleted and rewritten, and their chunks become due for
     collection. Returns the number of a write that was acknowledged before the backup."""
-    config, catalog = load(hosts.folders[host] / FILE_NAME), add.Catalog
+    config, catalog = load(host.folder / FILE_NAME), add.Catalog
 
     def change_first(*arguments, **options):
         for size in (70_000, 9 * MIB):
             s3("DELETE", f"/coded/{size}")
-        hosts.run(host, "bucket", "snapshot", "encrypted", "monday", "--remove")
-        hosts.run(host, "bucket", "set", "plain", "--encrypt", "--existing")
-        block_until(lambda: "x-amz-server-side-encryption" in s3("HEAD", f"/plain/{9 * MIB}")[0], timeout_s=OK_S)
+        host.run("bucket", "snapshot", "encrypted", "monday", "--remove")
+        host.run("bucket", "set", "plain", "--encrypt", "--existing")
+        block_until(lambda: "x-amz-server-side-encryption" in s3("HEAD", f"/plain/{9 * MIB}")[0], timeout_s=CHANGE_S)
         with connect(config) as cluster:
             changed = cluster.call(cluster.admin.space).revision
-            block_until(lambda: cluster.call(cluster.admin.space).horizon > changed, timeout_s=OK_S)
+            block_until(lambda: cluster.call(cluster.admin.space).horizon > changed, timeout_s=CHANGE_S)
         return catalog(*arguments, **options)
 
     def write(number):
@@ -145,12 +134,11 @@ def assert_restored(s3, buckets, state, acknowledged):
         s3("PUT", f"/{bucket}/new", body_of("new", 2 * MIB))
 
 
-def start(hosts, host, *options):
+def start(host, *options):
     """Returns the root key."""
-    hosts.run(host, "init", *options)
-    be_patient(hosts.folders[host], **QUICK_COLLECTION)
-    hosts.run(host, "up", "--detach")
-    return json.loads((hosts.folders[host] / "credentials.json").read_text())
+    host.init(*options, timings=QUICK_COLLECTION)
+    host.up()
+    return json.loads((host.folder / "credentials.json").read_text())
 
 
 def use_keys(monkeypatch, access):
@@ -160,27 +148,28 @@ def use_keys(monkeypatch, access):
 
 @NEEDED
 @pytest.mark.clients
-def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is_killed(hosts, tmp_path, monkeypatch):
-    root = start(hosts, 1, "--address", address_of(1))
-    with hosts.invitation("--hosts", "2") as token:
-        hosts.join(token, 2, 3)
-    with s3_at(1, root) as s3, minio(tmp_path) as store:
+def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is_killed(site, tmp_path, monkeypatch):
+    one, two, three, four = site.hosts(4)
+    root = start(one, "--address", one.address)
+    with one.invitation("node", "invite", "--hosts", "2") as token:
+        join(token, two, three)
+    with s3_at(one, root) as s3, minio(tmp_path) as store:
         (secret := tmp_path / "secret").write_text(store.secret_key)
         login = ("--login", store.access_key, "--password-file", str(secret))
-        hosts.run(1, "target", "add", "offsite", f"s3+{store.endpoint}/ready", *login)
-        buckets = populate(hosts, 1, s3)
+        one.run("target", "add", "offsite", f"s3+{store.endpoint}/ready", *login)
+        buckets = populate(one, s3)
         state = state_of(s3, buckets)
-        acknowledged = back_up_under_changes(hosts, 1, s3, "target:offsite/first")
-    for host in (1, 2, 3):
-        hosts.lose(host)
-    new = hosts.folders[4]
-    with s3_at(4, root) as s3, minio(tmp_path) as store:
+        acknowledged = back_up_under_changes(one, s3, "target:offsite/first")
+    for host in (one, two, three):
+        host.lose()
+    new = four.folder
+    with s3_at(four, root) as s3, minio(tmp_path) as store:
         use_keys(monkeypatch, store)
         restore = [
             "backup",
             "restore",
             f"{store.endpoint}/ready/first",
-            f"--cluster-key-file={hosts.folders[1]}/cluster.key",
+            f"--cluster-key-file={one.folder}/cluster.key",
         ]
         restore += [f"--disk={tmp_path}/{name}" for name in "wxyz"]
         steps = (
@@ -190,42 +179,42 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
             lambda: replicas_below(tmp_path),
         )
         for is_reached in steps:
-            with subprocess.Popen(command_line(4, *restore, str(new)), start_new_session=True) as process:
+            with four.type(*restore, new, start_new_session=True) as process:
                 while not is_reached():
                     with pytest.raises(subprocess.TimeoutExpired):
                         process.wait(0.01)
                 os.killpg(process.pid, signal.SIGKILL)
-        assert "the restore has not finished" in str(hosts.status(4))
-        assert "all objects have their content" in hosts.run(4, *restore)
+        assert "the restore has not finished" in four.run("status", "--json", code=None).stdout
+        assert "all objects have their content" in four.run(*restore, "--dir", new).stdout
         assert_restored(s3, buckets, state, acknowledged)
-    assert "the restore has not finished" not in str(hosts.status(4))
-    assert address_of(2) not in hosts.run(4, "disk", "list", "--json")
+    assert "the restore has not finished" not in four.run("status", "--json", code=None).stdout
+    assert two.address not in four.run("disk", "list", "--json")
     assert not any(new.parent.glob(".*"))
-    hosts.run(4, "check")
+    four.run("check")
 
 
 @NEEDED
-def test_one_machine_comes_back_from_a_folder_on_three_hosts(hosts, tmp_path):
-    root = start(hosts, 4, "--chunkds=6", "--members=1")
-    with s3_at(4, root) as s3:
-        hosts.run(4, "class", "add", "ONEZONE_IA", "--disks", "chunk-4,chunk-5,chunk-6", "--copies", "2")
-        buckets = populate(hosts, 4, s3)
+def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
+    one, two, three, four = site.hosts(4)
+    root = start(four, "--chunkds=6", "--members=1")
+    with s3_at(four, root) as s3:
+        four.run("class", "add", "ONEZONE_IA", "--disks", "chunk-4,chunk-5,chunk-6", "--copies", "2")
+        buckets = populate(four, s3)
         s3("PUT", "/locked/cold", body_of("cold", MIB), storage_class="ONEZONE_IA")
-        user = json.loads(hosts.run(4, "user", "add", "app", "--bucket", "plain", "--rights", "read", "--json"))
+        user = json.loads(four.run("user", "add", "app", "--bucket", "plain", "--rights", "read", "--json").stdout)
         state = state_of(s3, buckets)
-        acknowledged = back_up_under_changes(hosts, 4, s3, str(tmp_path))
-    hosts.lose(4)
-    options = ("--address", address_of(1), "--hosts-first", f"--cluster-key-file={hosts.folders[4]}/cluster.key")
-    stopped = trilith(1, "backup", "restore", str(tmp_path), str(hosts.folders[1]), *options, check=False)
-    assert stopped.returncode == 8, stopped.stderr
-    with hosts.invitation("--hosts", "2") as token:
-        hosts.join(token, 2, 3)
-    trilith(1, *stopped.stderr.rpartition("This continues it: trilith")[2].split())
-    hosts.run(1, "check")
-    with s3_at(3, root) as s3:
+        acknowledged = back_up_under_changes(four, s3, str(tmp_path))
+    four.lose()
+    options = ("--address", one.address, "--hosts-first", f"--cluster-key-file={four.folder}/cluster.key")
+    stopped = trilith("backup", "restore", tmp_path, one.folder, *options, server=one, code=8)
+    with one.invitation("node", "invite", "--hosts", "2") as token:
+        join(token, two, three)
+    trilith(*stopped.stderr.rpartition("This continues it: trilith")[2].split(), server=one)
+    one.run("check")
+    with s3_at(three, root) as s3:
         assert_restored(s3, buckets, state, acknowledged)
-    hosts.lose(1)
-    with s3_at(2, user) as s3:
+    one.lose()
+    with s3_at(two, user) as s3:
         assert s3("GET", "/plain/70000")[1] == body_of("plain70000", 70_000)
 
 

@@ -16,9 +16,10 @@ from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import Shape
+from tests.driver import TRILITH
 from tests.patience import patient
 
-pytestmark = [pytest.mark.probe, pytest.mark.long]
+pytestmark = pytest.mark.probe
 
 WRITERS = 16
 
@@ -35,19 +36,7 @@ def put(cluster, numbers, size, seed=""):
 
 def back_up(folder, destination):
     """The run, and the peak of the command's memory without mapped files."""
-    line = [
-        sys.executable,
-        "-P",
-        "-m",
-        "api.cli.main",
-        "backup",
-        "add",
-        destination,
-        "--full",
-        "--json",
-        "--dir",
-        folder,
-    ]
+    line = [*TRILITH, "backup", "add", destination, "--full", "--json", "--dir", folder]
     peak = 0
     with subprocess.Popen(line, stdout=subprocess.PIPE) as process:
         while process.poll() is None:
@@ -59,7 +48,8 @@ def back_up(folder, destination):
         return json.load(process.stdout)["run"], peak
 
 
-@pytest.mark.parametrize(("count", "size"), [(200, 5 * MIB), (3000, 64 * KIB)])
+@pytest.mark.sample(f"100-{MIB}", rest="bench")
+@pytest.mark.parametrize(("count", "size"), [(100, MIB), (200, 5 * MIB), (3000, 64 * KIB)])
 def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
     destination = folder.parent / "backup"
     with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster:
@@ -75,6 +65,7 @@ def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
     assert 0.01 < share < 0.02
 
 
+@pytest.mark.bench
 def test_memory_does_not_grow_with_the_number_of_objects(folder):
     peaks = []
     with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster:

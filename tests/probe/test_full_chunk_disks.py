@@ -15,7 +15,7 @@ pytestmark = pytest.mark.probe
 
 def fill(folder: Path, filling: str) -> Report:
     namespace = ["unshare", "--mount", *([] if os.getuid() == 0 else ["--map-root-user"])]
-    program = [sys.executable, "-P", "-m", "tests.probe.full_chunk_disks", str(folder), filling, "4"]
+    program = [sys.executable, "-P", "-m", "tests.probe.full_chunk_disks", str(folder), filling]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
     done = subprocess.run([*namespace, *program], env=environment, capture_output=True, text=True, check=False)
     if done.returncode == NOT_MOUNTED:

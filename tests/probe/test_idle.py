@@ -5,10 +5,10 @@ import json
 import pytest
 
 from metaraft.protocol.model import STEWARD_LEASE_MS
+from tests.driver import Http
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 
 def wait_silent(cluster):

@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,14 +14,16 @@ from api.cli.importing.settings import set_versioning
 from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from cluster.local.create import Shape
 from tests import folders
 from tests.api.cli.importing.buckets import content, put, put_parts
+from tests.driver import TRILITH
+from tests.patience import patient
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
-SMALL = ("--members", "1", "--chunkds", "3")
 OBJECTS = 300
 
 
@@ -42,8 +43,8 @@ def fill(client: S3Client) -> None:
 def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
     with (
         folders.short_folder() as folder,
-        LocalCluster(folder / "s", *SMALL) as one,
-        LocalCluster(folder / "t", *SMALL) as two,
+        LocalCluster(patient(folder / "s", Shape(members=1))) as one,
+        LocalCluster(patient(folder / "t", Shape(members=1))) as two,
     ):
         source, target = one.access(), two.access()
         environment = {
@@ -53,18 +54,7 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
             "SOURCE_ACCESS_KEY_ID": source.access_key,
             "SOURCE_SECRET_ACCESS_KEY": source.secret_key,
         }
-        line = [
-            sys.executable,
-            "-P",
-            "-m",
-            "api.cli.main",
-            "import",
-            "s3",
-            source.endpoint,
-            "plain",
-            "history",
-            "--json",
-        ]
+        line = [*TRILITH, "import", "s3", source.endpoint, "plain", "history", "--json"]
         with S3Client(source) as ours, S3Client(target) as theirs:
             fill(ours)
 

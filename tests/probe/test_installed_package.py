@@ -18,7 +18,7 @@ from tests.clients.environments import environment
 from tests.folders import short_folder
 from tests.polling import block_until
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
 ROOT = Path(__file__).parents[2]
 NAMES = ("api", "chaos", "chunkd", "cluster", "metaraft")

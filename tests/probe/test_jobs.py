@@ -7,9 +7,9 @@ import trio
 
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness.processes import Roles
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 

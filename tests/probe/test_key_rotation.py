@@ -12,11 +12,11 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
+from tests.driver import Http
 from tests.load import load_in_threads
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 AWS = botocore.session.get_session()
 

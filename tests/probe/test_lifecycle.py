@@ -13,9 +13,9 @@ from chaos.harness.processes import Roles
 from metaraft.protocol.commands.locks import SetBucketLock, SetRetention
 from metaraft.protocol.commands.steward import ConfirmClock
 from metaraft.protocol.locks import BucketLock, Retention
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 

@@ -12,10 +12,10 @@ from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from cluster.local.create import Shape
 from cluster.ports import free_ports
+from tests.driver import Http
 from tests.load import load_in_threads
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
@@ -47,6 +47,7 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
             cluster.command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
             cluster.command("member", "move-leader", "meta-2", *folder)
             block_until(lambda: len(stored) > 10, logs=cluster.logs)
+        block_until(cluster.all_up, logs=cluster.logs)
         members = block_until(  # a member that responds late counts as unreachable
             lambda: json.loads(cluster.command("member", "list", *folder, "--json").stdout),
             lambda found: all(one["role"] != "unreachable" and one["state"] != "unknown" for one in found),
@@ -60,6 +61,7 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
         assert "WrongRole" in refused.stderr
 
 
+@pytest.mark.simulated
 def test_one_member_grows_to_three_and_shrinks_again_while_objects_are_stored(tmp_path: Path) -> None:
     with LocalCluster(patient(tmp_path / "c", Shape(members=1))) as cluster:
         folder = ["--dir", str(cluster.folder)]

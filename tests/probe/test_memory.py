@@ -7,7 +7,7 @@ from chaos.harness.processes import proportional_bytes
 from cluster.limits import MIB
 from cluster.process import read_pid
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
 
 def test_a_cluster_at_rest_takes_less_than_250_mib(cluster: LocalCluster) -> None:

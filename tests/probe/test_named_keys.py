@@ -1,4 +1,4 @@
-"""Encrypted objects on real processes: a new cluster key, `check`, and a restore with the wrong and the right key."""
+"""Encrypted objects in a whole cluster: a new cluster key, `check`, and a restore with the wrong and the right key."""
 
 import json
 import shutil
@@ -6,53 +6,52 @@ from pathlib import Path
 
 import pytest
 
+from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
-from tests.probe.backup_site import Site
+from tests.driver import Http, trilith
 
-pytestmark = pytest.mark.probe
+pytestmark = pytest.mark.simulated
 
 DATA = b"what nobody else may read"
 
 
 def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(short_folder: Path) -> None:
     folder, restored, backup, old_key, new_key = (short_folder / name for name in ("o", "n", "b", "old.key", "new.key"))
-    with Site(folder, "--members", "1", "--chunkds", "1", "--apis", "2") as site:
+    with LocalCluster(folder, "--members", "1", "--chunkds", "1", "--apis", "2") as site:
         here = ("--dir", site.folder)
         for name in ("gone", "pay"):
-            site.trilith("kms", "add", name, *here)
-            site.trilith("bucket", "set", "default", "--encrypt", "--key", name, *here)
-            assert site.http.s3("PUT", f"/default/{name}", DATA).status == 200
-        assert "cluster.key is on a drive with data" in site.trilith("status", *here)
-        site.trilith("check", *here)
-        site.trilith("kms", "remove", "gone", "--in-use", "--yes", *here)
-        report = site.trilith("check", *here, code=CommandExit.INCOMPLETE)
+            trilith("kms", "add", name, *here)
+            trilith("bucket", "set", "default", "--encrypt", "--key", name, *here)
+            assert Http(site.access()).s3("PUT", f"/default/{name}", DATA).status == 200
+        assert "cluster.key is on a drive with data" in trilith("status", *here).stdout
+        trilith("check", *here)
+        trilith("kms", "remove", "gone", "--in-use", "--yes", *here)
+        report = trilith("check", *here, code=CommandExit.INCOMPLETE).stdout
         assert "default/gone version null: unreadable, because its key gone was removed" in report
 
-        site.trilith("snapshot", "save", backup, *here)
+        trilith("snapshot", "save", backup, *here)
         shutil.copy(folder / "cluster.key", old_key)
-        old_hash = site.trilith("cluster-key", "list", *here).split()[0]
-        site.trilith("cluster-key", "rotate", *here)
-        site.trilith("cluster-key", "remove", "--end-sessions", *here)
+        old_hash = trilith("cluster-key", "list", *here).stdout.split()[0]
+        trilith("cluster-key", "rotate", *here)
+        trilith("cluster-key", "remove", "--end-sessions", *here)
         shutil.copy(folder / "cluster.key", new_key)
-        assert "done: all its objects use version 2" in site.trilith("kms", "rotate", "pay", *here)
-        assert site.http.s3("GET", "/default/pay").body == DATA
+        assert "done: all its objects use version 2" in trilith("kms", "rotate", "pay", *here).stdout
+        assert Http(site.access()).s3("GET", "/default/pay").body == DATA
 
-        assert f"1 key, under the cluster key {old_hash}" in site.trilith("snapshot", "verify", backup)
+        assert f"1 key, under the cluster key {old_hash}" in trilith("snapshot", "verify", backup).stdout
         for key, opens in ((old_key, True), (new_key, False)):
-            done = site.command(
-                "snapshot", "verify", str(backup), "--cluster-key-file", str(key), "--json", check=False
-            )
+            done = trilith("snapshot", "verify", backup, "--cluster-key-file", key, "--json", code=None)
             assert (done.returncode, "NoClusterKey" in done.stderr) == ((0, False) if opens else (8, True))
             found = json.loads(done.stdout)
             assert found["named_keys"] == [{"name": "pay", "cluster_keys": [old_hash], "opens": opens}]
         for more in ((), ("--cluster-key-file", str(new_key))):
-            done = site.command("snapshot", "restore", str(backup), str(restored), *more, check=False)
+            done = trilith("snapshot", "restore", backup, restored, *more, code=None)
             assert (done.returncode, f"need the cluster key {old_hash}" in done.stderr) == (1, True)
             assert not (restored / "cluster.toml").exists()
             assert not (restored / "cluster.key").exists()
-        lost = site.command("snapshot", "restore", str(backup), str(short_folder / "l"), "--lose-encrypted")
+        lost = trilith("snapshot", "restore", backup, short_folder / "l", "--lose-encrypted")
         assert "lost: the objects under the named keys pay" in lost.stderr
         ports = ("--port", 0, "--admin-port", 0, "--members", 1, "--chunkds", 1)
-        site.trilith("snapshot", "restore", backup, restored, "--cluster-key-file", old_key, *ports)
-    with Site(restored) as site:
-        assert site.http.s3("GET", "/default/pay").body == DATA
+        trilith("snapshot", "restore", backup, restored, "--cluster-key-file", old_key, *ports)
+    with LocalCluster(restored) as site:
+        assert Http(site.access()).s3("GET", "/default/pay").body == DATA

@@ -18,9 +18,9 @@ from cluster.identity import NodeIdentity, load_identity, operator_identity
 from cluster.local.supervisor import role_command
 from cluster.rpc.server import Channel
 from metaraft.protocol.messages import SERVICE, Method
+from tests.driver import Http
 from tests.load import load_in_threads
 from tests.polling import block_until, remove_in_use
-from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 

@@ -15,7 +15,7 @@ WRITERS = 32
 
 @pytest.mark.parametrize(
     ("changes", "rounds"),
-    [pytest.param(1_000, 1, marks=pytest.mark.guarantee), pytest.param(50_000, 3, marks=pytest.mark.long)],
+    [pytest.param(1_000, 1, marks=pytest.mark.guarantee), pytest.param(50_000, 3, marks=pytest.mark.soak)],
 )
 async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds):
     cluster = LocalCluster(patient(folder))

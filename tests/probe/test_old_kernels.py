@@ -18,13 +18,11 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import AUTHORITY
 from cluster.ports import parse_listen
 from cluster.work_folder import live_folder
+from tests.driver import TRILITH, Http
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
-
-TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 
 AFTER_3_10 = [*range({"x86_64": 314}.get(os.uname().machine, 274), 512)]
 """All system calls from sched_setattr on."""
@@ -63,6 +61,8 @@ def client(url):
     return Http(Access(url, "shop", "long-secret"))
 
 
+@pytest.mark.real_starts
+@pytest.mark.sample("ENOSYS-1", "EPERM-4", rest="soak")
 @pytest.mark.parametrize("drives", [1, 4])
 @pytest.mark.parametrize("error", ["ENOSYS", "EPERM"])
 def test_a_server_needs_nothing_newer_than_linux_3_10(folder, tmp_path, monkeypatch, error, drives):

@@ -8,8 +8,9 @@ import pytest
 
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.driver import Http
 from tests.polling import block_until
-from tests.probe.conftest import Http, leader_of
+from tests.probe.conftest import leader_of
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.simulated

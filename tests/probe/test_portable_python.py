@@ -10,10 +10,11 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import Disk
-from tests.probe.conftest import Http
+from tests.driver import Http
+from tests.patience import patient
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
 AS_BUILT_FOR_OLD_SYSTEMS = """
 import fcntl, os, signal, socket
@@ -59,7 +60,7 @@ def _old_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_objects_are_stored_through_shared_memory_and_read(folder: Path) -> None:
     body = random_bytes(9_000_000)
-    with LocalCluster(folder) as cluster:
+    with LocalCluster(patient(folder)) as cluster:
         http = Http(cluster.access())
         assert http("PUT", "/objects/large", body).status == 201
         assert http("GET", "/objects/large").body == body

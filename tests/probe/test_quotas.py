@@ -9,9 +9,9 @@ import pytest
 from api.s3.protocol import xml
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 

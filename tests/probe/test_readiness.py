@@ -2,7 +2,6 @@
 
 import os
 import socket
-import subprocess
 from contextlib import suppress
 
 import pytest
@@ -12,10 +11,9 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from cluster.local.create import Shape
 from cluster.local.endpoints import read_endpoints
+from tests.driver import NEEDED, Http, trilith
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
-from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
 
 pytestmark = pytest.mark.probe
 
@@ -110,36 +108,29 @@ def test_systemd_does_not_wait_for_the_hosts_that_start_later(host, notified):
 
 
 @NEEDED
-def test_a_host_with_another_address_names_the_one_that_it_lacks(host, notified):
-    with connected_hosts(2):
-        trilith(1, "init", str(host.folder), "--address", address_of(1), "--members", "1")
-        done = trilith(2, "up", str(host.folder), "--detach", check=False)
-        assert "READY" not in block_until(notified, lambda text: address_of(1) in text)
-        before = (host.folder / "cluster.toml").read_bytes()
-        opened = trilith(2, "host", "add", "--address", address_of(2), "--dir", str(host.folder), check=False)
-        assert "is open to other hosts already" in opened.stderr
-        assert (host.folder / "cluster.toml").read_bytes() == before
-        host.down()
-    assert (done.returncode, done.stdout) == (CommandExit.UNAVAILABLE, "")
-    assert f"meta-1, chunk-1: not started, because this host does not have the address {address_of(1)};" in done.stderr
-    assert f"up {host.folder} --detach --address {address_of(2)}`" in done.stderr
+def test_a_host_with_another_address_names_the_one_that_it_lacks(site, notified):
+    one, two = site.hosts(2)
+    one.init("--address", one.address, "--members", "1")
+    done = trilith("up", one.folder, "--detach", server=two, code=CommandExit.UNAVAILABLE)
+    assert "READY" not in block_until(notified, lambda text: one.address in text)
+    before = (one.folder / "cluster.toml").read_bytes()
+    opened = two.run("host", "add", "--address", two.address, "--dir", one.folder, code=None)
+    assert "is open to other hosts already" in opened.stderr
+    assert (one.folder / "cluster.toml").read_bytes() == before
+    one.down()
+    assert done.stdout == ""
+    assert f"meta-1, chunk-1: not started, because this host does not have the address {one.address};" in done.stderr
+    assert f"up {one.folder} --detach --address {two.address}`" in done.stderr
 
 
 @NEEDED
-def test_a_join_names_a_process_that_does_not_run(host, tmp_path):
-    first, second = str(host.folder), str(host.folder.with_name("second"))
-    with connected_hosts(2):
-        trilith(1, "up", first, "--detach", "--address", address_of(1), "--members", "1")
-        with subprocess.Popen(command_line(1, "host", "add", "--dir", first), stdout=subprocess.PIPE) as invitation:
-            try:
-                words = next(line for line in invitation.stdout if b" join " in line).decode().split()
-                token = words[words.index("join") + 1]
-                done = trilith(2, "join", token, second, check=False, env=with_exiting("api.steward", tmp_path))
-            finally:
-                invitation.terminate()
-                trilith(2, "down", second)
-                host.down()
-    assert done.returncode == CommandExit.INCOMPLETE
+def test_a_join_names_a_process_that_does_not_run(site, tmp_path):
+    one, two = site.hosts(2)
+    one.up("--address", one.address, "--members", "1")
+    with one.invitation("host", "add", is_used=False) as token:
+        done = two.run(
+            "join", token, two.folder, env=with_exiting("api.steward", tmp_path), code=CommandExit.INCOMPLETE
+        )
     assert "steward-2 keeps exiting" in done.stderr
     assert "api-2" in done.stdout
     assert "steward-2" not in done.stdout

@@ -6,8 +6,8 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.placement import cached_at
+from tests.driver import Http
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 

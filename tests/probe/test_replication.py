@@ -25,9 +25,9 @@ from cluster.limits import MIB
 from tests.api.replication.sites import ENABLED
 from tests.clients import other_stores
 from tests.clients.provisioning.provisioned import client
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = [pytest.mark.probe, pytest.mark.clients]
 
@@ -190,6 +190,7 @@ def test_other_stores_end_on_the_current_objects(folder, start):
         assert copies == {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
 
 
+@pytest.mark.bench
 @pytest.mark.parametrize("size", [1024, 16384])
 def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
     """Prints the rates, so run it with -s. Both copy the same bucket to MinIO, and trust the system's authorities and

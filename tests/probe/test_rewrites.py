@@ -1,5 +1,5 @@
 """A bucket changes from replicas to 4+2 and back, is encrypted, and moves to another class by a rule, under load and
-with kills: no read fails, and no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content."""
+with kills: no read fails, and no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content in the soak."""
 
 import http.client
 import os
@@ -15,20 +15,16 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import Shape
+from tests.driver import Http
 from tests.patience import patient
 from tests.polling import PATIENCE_S, block_until
-from tests.probe.conftest import Http
 from tests.replicas import stored_sizes
 
-pytestmark = [pytest.mark.probe, pytest.mark.long]
-
-TOTAL_MIB = int(os.environ.get("TRILITH_REWRITE_MIB", "256"))
+SIZES_MIB = (
+    pytest.param(32, marks=pytest.mark.simulated),
+    pytest.param(int(os.environ.get("TRILITH_REWRITE_MIB", "256")), marks=[pytest.mark.probe, pytest.mark.soak]),
+)
 PART_MIB = 8
-CHANGE_S = 300 + TOTAL_MIB / 2
-"""How long one change may take, with its kills and its garbage collection."""
-
-LOAD_SPACE = max(0.5, 128 / TOTAL_MIB)
-"""The space that the writes of the load and their garbage may take, in multiples of the content."""
 
 CLASS_DISKS = ("chunk-4", "chunk-5", "chunk-6")
 
@@ -56,10 +52,12 @@ class Bucket:
     """The bucket `default`. Half of its content is one PUT, a quarter one multipart upload, and the rest are smaller
     objects. `mibs` has their sizes."""
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, total_mib):
+        self.change_s = 300 + total_mib / 2  # how long one change may take, with its kills and its garbage collection
+        self.load_space = max(0.5, 128 / total_mib)  # for the load's writes and garbage, in multiples of the content
         self.cluster, self.http = cluster, Http(cluster.access())
-        self.mibs = {"whole": TOTAL_MIB // 2, "parts": TOTAL_MIB // 4 // PART_MIB * PART_MIB}
-        self.mibs |= {f"smaller-{number}": 4 for number in range(TOTAL_MIB // 16)}
+        self.mibs = {"whole": total_mib // 2, "parts": total_mib // 4 // PART_MIB * PART_MIB}
+        self.mibs |= {f"smaller-{number}": 4 for number in range(total_mib // 16)}
 
     def fill(self):
         for key, mibs in self.mibs.items():
@@ -149,7 +147,7 @@ def kill_during_the_change(bucket):
         def has_advanced(found, before=done_bytes):
             return not found["converting"] or found.get("rewriting", {}).get("done_bytes", 0) > before
 
-        found = block_until(bucket.describe, has_advanced, timeout_s=CHANGE_S, logs=cluster.logs)
+        found = block_until(bucket.describe, has_advanced, timeout_s=bucket.change_s, logs=cluster.logs)
         if not found["converting"]:
             break
         killed.append(name or cluster.leader())
@@ -159,11 +157,12 @@ def kill_during_the_change(bucket):
     return killed
 
 
-def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(folder, record_property):
+@pytest.mark.parametrize("total_mib", SIZES_MIB)
+def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(folder, total_mib):
     cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
-    cluster.set_limits(repair_bytes_per_s=min(64 * MIB, TOTAL_MIB * MIB // 10))  # slow enough for the kills
+    cluster.set_limits(repair_bytes_per_s=min(64 * MIB, total_mib * MIB // 10))  # slow enough for the kills
     with cluster:
-        bucket = Bucket(cluster)
+        bucket = Bucket(cluster, total_mib)
         bucket.fill()
         listing = bucket.listing()
         for commands, space in CHANGES:
@@ -174,18 +173,19 @@ def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_
                 block_until(bucket.describe, lambda found: found["converting"], logs=cluster.logs)
                 killed = kill_during_the_change(bucket)
                 block_until(
-                    bucket.describe, lambda found: not found["converting"], timeout_s=CHANGE_S, logs=cluster.logs
+                    bucket.describe, lambda found: not found["converting"], timeout_s=bucket.change_s, logs=cluster.logs
                 )
                 took_s = time.monotonic() - began
-                block_until(bucket.space, lambda found: found < space + LOAD_SPACE, timeout_s=CHANGE_S)  # noqa: B023
-            found = block_until(bucket.space, lambda found: space <= found < 1.02 * space, timeout_s=CHANGE_S)  # noqa: B023
-            record_property(commands[-1], f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
+                block_until(bucket.space, lambda found: found < space + bucket.load_space, timeout_s=bucket.change_s)  # noqa: B023
+            found = block_until(bucket.space, lambda found: space <= found < 1.02 * space, timeout_s=bucket.change_s)  # noqa: B023
+            print(f"{commands[-1]}: {took_s:.0f} s, killed {killed}, {found:.3f} times the content")  # noqa: T201
             assert "steward-1" in killed
             assert bucket.listing() == listing
+            block_until(lambda: cluster.status()["state"] == "ok", timeout_s=bucket.change_s, logs=cluster.logs)
             block_until(
                 lambda: cluster.command("check", str(folder), "--read", check=False).stdout,
                 lambda said: "no differences" in said,
-                timeout_s=CHANGE_S,
+                timeout_s=bucket.change_s,
             )
         headers = bucket.http.s3("HEAD", "/default/whole").headers
         assert (headers["x-amz-server-side-encryption"], headers["x-amz-storage-class"]) == ("AES256", "STANDARD_IA")

@@ -1,16 +1,15 @@
 """Real processes on metadata that was set back, or that is damaged in all its copies."""
 
-import os
 import re
 import shlex
 import shutil
 import subprocess
-import sys
 from contextlib import contextmanager
 
 import pytest
 
 from api.client.endpoint import Access
+from chaos.harness.local_cluster import LocalCluster
 from chunkd.store.contents import live_names
 from cluster.errors import Unavailable
 from cluster.identity import read_credentials
@@ -19,21 +18,12 @@ from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_ports
 from cluster.work_folder import COPY_FILE
 from tests import folders
+from tests.driver import Http, Running, trilith
 from tests.patience import be_patient, patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
-
-TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
-
-
-def trilith(*words, code=0):
-    done = subprocess.run([*TRILITH, *map(str, words)], capture_output=True, text=True, check=False)
-    sys.stdout.write(f"$ {words}\n{done.stdout}{done.stderr}")
-    assert code in (None, done.returncode)
-    return done.stdout + done.stderr
 
 
 @contextmanager
@@ -48,6 +38,7 @@ def started(folder, *words, code=0):
 
 
 def status_with(folder, text):
+    block_until(LocalCluster(folder).status, lambda found: text in str(found), retried=(Unavailable,))
     return block_until(lambda: trilith("status", folder, code=None), lambda status: text in status)
 
 
@@ -99,15 +90,12 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
 @contextmanager
 def server(*words):
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    environment = os.environ | {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
-    with subprocess.Popen([*TRILITH, *words, "--address", address], env=environment) as process:
-        try:
-            http = Http(Access(f"http://{address}", "shop", "long-secret"))
-            block_until(lambda: process.poll() is not None or http.s3("GET", "/").status == 200, retried=(OSError,))
-            assert process.poll() is None
-            yield http
-        finally:
-            process.terminate()
+    root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
+    with Running(*words, "--address", address, env=root) as running:
+        http = Http(Access(f"http://{address}", *root.values()))
+        block_until(lambda: running.process.poll() is not None or http.s3("GET", "/").status == 200, retried=(OSError,))
+        assert running.process.poll() is None
+        yield http
 
 
 @pytest.mark.parametrize(("count", "has_root_key"), [(1, True), (1, False), (4, True)])

@@ -27,6 +27,8 @@ PLAIN |= {key: content for key, content in contents(3).items() if key.startswith
 OBJECTS = PLAIN | {ENCRYPTED: contents(1)[ENCRYPTED]}
 
 FAULTS = ("flipped", "zeroed", "cut", "deleted")
+IN_TURN = pytest.param(FAULTS, id="in turn", marks=pytest.mark.simulated)
+"""Each file gets one of the faults."""
 
 
 def folders_in(parent, count):
@@ -97,17 +99,17 @@ def test_a_flipped_bit_in_the_only_database_costs_nothing(folder):
         server.wait_whole(OBJECTS)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("faults", [IN_TURN, *(pytest.param([one], id=one, marks=pytest.mark.soak) for one in FAULTS)])
 @pytest.mark.parametrize("count", [1, 4])
-def test_damage_to_any_file_costs_only_what_it_hit(folder, count, fault):
+def test_damage_to_any_file_costs_only_what_it_hit(folder, count, faults):
     folders, whole = folders_in(folder, count), folder.with_name("whole")
     user = fill(folders)
     folder.rename(whole)
     counts, failures = Counter(), {}
     files = sorted(one.relative_to(whole) for one in whole.rglob("*") if one.is_file())
     for number, names in enumerate([[name] for name in files] if count == 1 else together(files)):
-        subprocess.run(["cp", "-a", whole, folder], check=True)
+        shutil.copytree(whole, folder)
+        fault = faults[number % len(faults)]
         hit = {key for name in names for key in damage(folder / name, fault, Random(f"{fault}{number}"))}
         try:
             with Server(*folders) as server:
@@ -123,7 +125,7 @@ def test_damage_to_any_file_costs_only_what_it_hit(folder, count, fault):
             failures[str(names)] = error
             print(f"FAILED {count} {fault} {names}: {error!r}", flush=True)
         shutil.rmtree(folder)
-    print(f"{count} folders, {fault}: {dict(counts)}")
+    print(f"{count} folders, {faults}: {dict(counts)}")
     assert not failures
 
 
@@ -190,7 +192,8 @@ def lost_and_named(copy, keys):
     return lost
 
 
-@pytest.mark.parametrize(("count", "copies"), [(1, 1), *(pytest.param(n, 20, marks=pytest.mark.long) for n in (1, 4))])
+@pytest.mark.sample("1-4", "4-1", rest="soak")
+@pytest.mark.parametrize(("count", "copies"), [(1, 4), (4, 1), (1, 20), (4, 20)])
 def test_a_copy_under_writes_has_every_unchanged_object(folder, count, copies):
     folders, target = folders_in(folder, count), folder.with_name("copy")
     user, unchanged, counts = fill(folders), dict(OBJECTS), Counter()

@@ -11,10 +11,11 @@ import pytest
 
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.work_folder import live_folder
+from tests.driver import trilith
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
-from tests.probe.servers import Server, contents, refusal, trilith
+from tests.probe.servers import Server, contents, refusal
 from tests.seeded import random_bytes
 from tests.stored import volumes
 
@@ -70,13 +71,14 @@ def test_all_drives_are_replaced_one_after_another_while_it_runs(folder):
             assert not server.lacks(OBJECTS, user)
 
 
+@pytest.mark.simulated
 def test_a_missing_folder_is_left_alone_and_gets_the_changes_when_it_returns(folder):
     folders = [folder / name for name in "abc"]
     user = filled(*folders)
     folders[0].rename(folder / "away")
     with Server(*folders) as server:
         block_until(lambda: f"{folders[0]} is missing" in server.findings())
-        assert trilith("cluster-key", "rotate", "--dir", folders[0]).returncode == 0
+        trilith("cluster-key", "rotate", "--dir", folders[0])
         key = (folders[2] / "cluster.key").read_bytes()
         assert key != (folder / "away/cluster.key").read_bytes()
         assert not folders[0].exists()
@@ -100,11 +102,12 @@ def test_it_starts_with_a_hanging_drive_and_takes_it_back(folder, kind):
             server = running.enter_context(Server(*folders, enter=drives.enter))
             server.wait_whole(OBJECTS, user)
             server.put(contents(3))
-            assert "hangs" in trilith("status", folders[1], enter=drives.enter).stdout
+            assert "hangs" in trilith("status", folders[1], enter=drives.enter, code=None)
         server.wait_ok()
 
 
 @pytest.mark.parametrize("lost", [0, 1])
+@pytest.mark.simulated
 def test_the_survivor_of_two_folders_has_everything(folder, lost):
     folders = [folder / "a", folder / "b"]
     user = filled(*folders)
@@ -112,10 +115,10 @@ def test_the_survivor_of_two_folders_has_everything(folder, lost):
         shutil.rmtree(node)
     if lost == 0:
         assert f"recover {folders[1]}`" in refusal(*folders)
-        done = trilith("recover", folders[1], "--yes", "--port", "0", "--admin-port", "0")
+        trilith("recover", folders[1], "--yes", "--port", "0", "--admin-port", "0", code=8)
         steps = (["disk", "add", folders[0]], ["disk", "remove", "chunk-1", "--yes"], ["resume", "--yes"], ["down"])
-        for step in [done, *(trilith(*words, "--dir", folders[1]) for words in steps)]:
-            assert step.returncode == (8 if step is done else 0), step.stdout
+        for words in steps:
+            trilith(*words, "--dir", folders[1])
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS, user)
         server.wait_ok()
@@ -125,16 +128,15 @@ def test_the_survivor_of_two_folders_has_everything(folder, lost):
         server.wait_ok()
 
 
+@pytest.mark.simulated
 def test_after_the_recovery_from_two_lost_folders_any_one_may_fail_again(folder):
     folders = [folder / name for name in "abcd"]
     user = filled(*folders)
     empty(folders[0]), empty(folders[1])
     advice = re.search(r"trilith (recover [^`]*)", refusal(*folders))[1].split()
-    recovered = trilith(*advice, "--yes", "--port", "0", "--admin-port", "0")
-    added = [
-        trilith(*words, "--dir", folders[2]) for words in (*(["disk", "add", one] for one in folders[:2]), ["down"])
-    ]
-    assert [done.returncode for done in (recovered, *added)] == [8, 0, 0, 0], recovered.stdout
+    trilith(*advice, "--yes", "--port", "0", "--admin-port", "0", code=8)
+    for words in (*(["disk", "add", one] for one in folders[:2]), ["down"]):
+        trilith(*words, "--dir", folders[2])
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS, user)
     assert sorted(len([*one.glob("meta-?")]) for one in folders) == [0, 1, 1, 1]
@@ -148,15 +150,15 @@ def test_a_copy_of_running_folders_never_reaches_the_original(folder, names):
         block_until((old[0] / ENDPOINTS_FILE).exists)
         subprocess.run(["cp", "-a", old[0].parent, new[0].parent], check=False)  # files may vanish meanwhile
         assert "AlreadyRunning" in refusal(*reversed(old))
-        assert "NotRunning" in trilith("rm", "files/file-0", "--dir", new[0]).stdout
-        assert "no cluster runs" in trilith("down", new[0]).stdout
-        plan = trilith("recover", new[0], "--plan", "--force").stdout
+        assert "NotRunning" in trilith("rm", "files/file-0", "--dir", new[0], code=None)
+        assert "no cluster runs" in trilith("down", new[0], code=None)
+        plan = trilith("recover", new[0], "--plan", "--force", code=None)
         assert all("was at" in line for line in plan.splitlines() if str(old[0].parent) in line)
         if len(names) > 1:
-            assert "moved or copied" in trilith("up", new[0]).stdout
+            assert "moved or copied" in trilith("up", new[0], code=None)
         with Server(*new) as copy:
             assert not copy.lacks(OBJECTS)
-            assert trilith("rm", "files/file-0", "--dir", new[-1]).returncode == 0
+            trilith("rm", "files/file-0", "--dir", new[-1])
             assert copy.http.s3("GET", "/files/file-0").status == 404
         assert not original.lacks(OBJECTS)
         assert "restarting" not in original.said
@@ -184,8 +186,8 @@ def test_no_key_is_changed_while_no_drive_could_keep_it(folder):
         filled(drive, enter=drives.enter)
         drives.remount("ro", drive)
         with Server(drive, enter=drives.enter) as server:
-            done = trilith("key", "rotate-root", "--revoke", "--dir", drive, enter=drives.enter)
-            assert (done.returncode, "was not changed" in done.stdout) == (5, True), done.stdout
+            refused = trilith("key", "rotate-root", "--revoke", "--dir", drive, enter=drives.enter, code=5)
+            assert "was not changed" in refused
             assert not server.lacks(OBJECTS)
 
 
@@ -213,7 +215,7 @@ def test_it_serves_on_a_share(folder, kind):
         user = filled(share, enter=drives.enter)
         with Server(share, enter=drives.enter) as server:
             assert not server.lacks(OBJECTS, user)
-            assert trilith("check", share, enter=drives.enter).returncode == 0
+            trilith("check", share, enter=drives.enter)
             assert "AlreadyRunning" in refusal(share, enter=drives.enter)
             assert ("other users can read" in server.said) == (kind == "smb")
             server.wait_ok()
@@ -225,6 +227,7 @@ def test_a_pool_without_shared_mmap_is_refused_with_the_mount_option(folder):
         assert "cache.files=partial" in refusal(share, enter=drives.enter)
 
 
+@pytest.mark.simulated
 def test_a_server_that_has_lost_its_only_drive_ends_with_the_cause(folder):
     with Server(folder, new=True) as server:
         (folder / "meta-1").rename(folder / "gone")

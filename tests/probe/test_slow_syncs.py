@@ -9,9 +9,9 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from chaos.sim.machine.drives import Drive
+from tests.driver import Http
 from tests.load import load_in_threads
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.simulated

@@ -7,10 +7,10 @@ import subprocess
 import pytest
 
 from cluster.process import read_pid
+from tests.driver import TRILITH
 from tests.polling import PATIENCE_S, block_until
-from tests.probe.servers import TRILITH
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
 
 def test_it_has_the_warnings_of_roles_and_may_block(folder):

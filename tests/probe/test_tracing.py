@@ -7,7 +7,8 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.tracing.spans import VARIABLES
 from tests.cluster.tracing.collector import attributes, collecting
-from tests.probe.conftest import Http
+from tests.driver import Http
+from tests.patience import patient
 
 pytestmark = pytest.mark.probe
 
@@ -17,7 +18,7 @@ TRACE, PARENT = "5c" * 16, "7e" * 8
 def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with collecting() as collector:
         monkeypatch.setenv(VARIABLES[0], collector.url)
-        with LocalCluster(folder) as cluster:
+        with LocalCluster(patient(folder)) as cluster:
             http = Http(cluster.access())
             stored = http("PUT", "/objects/traced", b"x" * 100_000)
             missing = http("GET", "/objects/missing")

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,16 +18,14 @@ from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
 from cluster.ports import free_ports
 from cluster.process import start_time
+from tests.driver import Http, Running, trilith
 from tests.load import load_in_threads
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.probe.mounted_drives import Drives
-from tests.probe.servers import trilith
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
-TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 ROOT = "shop", "first-secret"
 
 
@@ -37,26 +36,20 @@ class Server:
         self.drives, self.folders, self.objects = drives, [one / "data" for one in folders], {}
         self.addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
         self.http, self.operator = (Http(Access(f"http://{address}", *ROOT)) for address in self.addresses)
-        self.output = folders[0].with_name("output")
-
-    def words(self):
-        return ["server", *self.folders, "--address", self.addresses[0], "--console-address", self.addresses[1]]
 
     @contextmanager
     def running(self):
-        environment = os.environ | {"MINIO_ROOT_USER": ROOT[0], "MINIO_ROOT_PASSWORD": ROOT[1]}
-        line = [*self.drives.enter, *TRILITH, *self.words()]
-        with (
-            self.output.open("w") as output,
-            subprocess.Popen(line, env=environment, stdout=output, stderr=output) as self.process,
-        ):
-            try:
-                block_until(lambda: self.process.poll() or self.probe("cluster/read") == 200, retried=(OSError,))
-                assert self.process.poll() is None
-                yield
-            finally:
-                self.process.terminate()
-                sys.stdout.write(self.output.read_text())
+        words = "server", *self.folders, "--address", self.addresses[0], "--console-address", self.addresses[1]
+        root = {"MINIO_ROOT_USER": ROOT[0], "MINIO_ROOT_PASSWORD": ROOT[1]}
+        with Running(*words, enter=self.drives.enter, env=root) as self.command:
+            self.process = self.command.process
+            block_until(lambda: self.process.poll() or self.probe("cluster/read") == 200, retried=(OSError,))
+            assert self.process.poll() is None
+            yield
+
+    def run(self, *words, code=0):
+        """The command gets the last folder, because tests break the first."""
+        return trilith(*words, "--dir", self.folders[-1], enter=self.drives.enter, code=code)
 
     def kill(self):
         pid = self.process.pid
@@ -130,6 +123,7 @@ def mounted(drives, count, kind, **options):
     return [drives.mount(f"d{number + 1}", kind, **options) for number in range(count)]
 
 
+@pytest.mark.sample("1-ext4-True", "1-tmpfs-False", "1-btrfs-True", "4-xfs-True", rest="soak")
 @pytest.mark.parametrize(
     ("count", "kind", "is_killed"),
     [
@@ -164,7 +158,7 @@ def test_deletes_make_room_for_writes_after_a_restart_on_a_full_drive(drives):
     with server.running():
         server.populate()
         assert {server.put(f"large-{number}", 32 * MIB).status for number in range(12)} == {200}
-        drives.run(*TRILITH, "settings", "set", "timings.horizon_full_s=4", "--dir", server.folders[0])
+        server.run("settings", "set", "timings.horizon_full_s=4")
     drives.fill(folders[0])
     with server.running():
         assert server.put("refused").status == 507
@@ -182,7 +176,7 @@ def test_read_only_drives_serve_all_that_was_acknowledged_before_a_kill(drives, 
     block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
     with server.running():
         server.check_read_only()
-        block_until(lambda: "serves, but" in server.output.read_text())
+        server.command.wait_for("serves, but")
         drives.remount("rw", *folders)
         server.wait_for_writes()
 
@@ -225,30 +219,26 @@ def test_reads_go_on_when_file_systems_abort(drives, count):
         block_until(lambda: server.probe("cluster/read") == 200)
         server.check_reads()
         if count == 1:
-            block_until(lambda: "serves, but" in server.output.read_text())
+            server.command.wait_for("serves, but")
 
 
 def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(drives, tmp_path):
-    def run(*words):
-        done = trilith(*words, "--dir", server.folders[-1], enter=drives.enter)
-        assert done.returncode == 0, done.stdout
-
     server = Server(drives, folders := mounted(drives, 4, "ext4"))
     with server.running():
         server.populate()
-        run("bucket", "add", "saved")
-        run("put", __file__, "saved/file")
+        server.run("bucket", "add", "saved")
+        server.run("put", __file__, "saved/file")
         with suppress(subprocess.CalledProcessError):
             drives.remount("abort", folders[0])
         block_until(lambda: server.put("noticed") and "takes no writes" in str(server.status()["members"]))
-        run("backup", "add", tmp_path / "backup", "--full")
+        server.run("backup", "add", tmp_path / "backup", "--full")
         subprocess.check_call([*drives.enter, "mount", "-t", "tmpfs", "-o", "size=8g", "new", folders[0]])
         subprocess.check_call([*drives.enter, "mkdir", "-p", server.folders[0]])
         block_until(lambda: server.status()["reasons"], lambda reasons: not reasons)
     server = Server(drives, [folders[0].with_name("small")])
     with server.running():
         server.populate()
-        run("backup", "get", tmp_path / "backup", "saved", "--into", "again")
+        server.run("backup", "get", tmp_path / "backup", "saved", "--into", "again")
 
 
 @pytest.mark.parametrize("count", [1, 4])
@@ -256,20 +246,20 @@ async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery
     def abort():
         with server.running():
             server.populate()
-            assert run("settings", "set", f"alerts.webhook={hook.url}").returncode == 0
+            run("settings", "set", f"alerts.webhook={hook.url}", code=0)
             with suppress(subprocess.CalledProcessError):
                 drives.remount("abort", folders[-1])
             block_until(lambda: f"chunk-{count} is failed" in str(texts))
             assert (server.probe("status"), server.probe("ready")) == (503, 503 if count == 1 else 200)
-            assert f"{count - 1} of {count} disk" in run("status").stdout
-            assert "does not mend its drive" in run("process", "restart", f"chunk-{count}", "--force").stdout
-            text = run("report", "-").stdout
+            assert f"{count - 1} of {count} disk" in run("status")
+            assert "does not mend its drive" in run("process", "restart", f"chunk-{count}", "--force")
+            text = run("report", "-")
             assert "the file system has stopped" in text
             assert ROOT[1] not in text
             assert hook.url not in text
 
-    def run(*words):
-        return trilith(*words, "--dir", server.folders[0], enter=drives.enter)
+    def run(*words, code=None):
+        return trilith(*words, "--dir", server.folders[0], enter=drives.enter, code=code)
 
     server, texts = Server(drives, folders := mounted(drives, count, "ext4")), []
     await nursery.start((hook := Webhook(lambda posted: texts.append(posted.json["text"]) or 200)).run)
@@ -321,7 +311,7 @@ def test_reads_and_writes_go_on_while_the_first_drive_or_the_leaders_hangs(drive
 @pytest.mark.parametrize(("count", "is_full"), [(1, False), (4, False), (1, True)])
 def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, count, is_full):
     server = Server(drives, folders := mounted(drives, count, "tmpfs", **({"size": 600 * MIB} if is_full else {})))
-    place = ("--dir", server.folders[0])
+    run = partial(trilith, enter=drives.enter, env={"TRILITH_DIR": str(server.folders[0])})
     with server.running():
         server.populate()
         server.kill()
@@ -330,31 +320,29 @@ def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, 
     else:
         block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
     with server.running():
-        drives.run(*TRILITH, "backup", "add", tmp_path / "backup", "--full", *place)
-        checked = subprocess.run([*drives.enter, *TRILITH, "check", "--json", *place], capture_output=True, check=False)
-        assert checked.returncode in (0, 8), checked  # the kill may have left a chunk without its last replica
+        run("backup", "add", tmp_path / "backup", "--full")
+        run("check", "--json", code=(0, 8))  # the kill may have left a chunk without its last replica
         for bucket in ("plain", "sealed"):
-            drives.run(*TRILITH, "backup", "get", tmp_path / "backup", bucket, tmp_path / bucket, *place)
+            run("backup", "get", tmp_path / "backup", bucket, tmp_path / bucket)
     assert {name: (tmp_path / name[1:]).read_bytes() for name in server.objects} == server.objects
 
 
 def test_a_backup_begins_anew_on_another_drive_and_writes_nothing_without_one(drives):
     own, other = mounted(drives, 2, "tmpfs")
     server = Server(drives, [own])
-    add = (*TRILITH, "backup", "add", other / "daily", "--full", "--dir", server.folders[0])
+    add = "backup", "add", other / "daily", "--full"
     with server.running():
         server.populate()
-        drives.run(*add)
+        server.run(*add)
         drives.run("umount", other)
-        with pytest.raises(subprocess.CalledProcessError):
-            drives.run(*add)
+        assert server.run(*add, code=None).returncode
         assert [*other.iterdir()] == []
         block_until(server.status, lambda found: "may not be mounted" in str(found["reasons"]))
         drives.run("mount", "-t", "tmpfs", "new", other)
-        drives.run(*add)
+        server.run(*add)
         block_until(server.status, lambda found: "backup" not in str(found["reasons"]))
         assert server.http.s3("DELETE", "/sealed/20000").status == 204
-        drives.run(*TRILITH, "backup", "get", other / "daily", "sealed", "--into", "sealed", "--dir", server.folders[0])
+        server.run("backup", "get", other / "daily", "sealed", "--into", "sealed")
         server.check_reads()
 
 

@@ -10,7 +10,6 @@ import shlex
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,13 +22,11 @@ from cluster.config import FILE_NAME, dump
 from cluster.identity import make_ca, make_node_certificate
 from cluster.ports import free_ports
 from cluster.process import start_time
+from tests.driver import TRILITH, Http
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
-
-PROGRAM = [sys.executable, "-P", "-m", "api.cli.main"]
 
 
 @pytest.fixture(scope="module")
@@ -136,11 +133,12 @@ def test_the_shape_is_fixed_and_a_port_in_use_is_reported(small: LocalCluster) -
     small.up()
 
 
+@pytest.mark.real_starts
 def test_foreground_prints_working_examples_and_ends_on_ctrl_c(small: LocalCluster) -> None:
     small.down()
     folder = small.folder
     with subprocess.Popen(
-        [*PROGRAM, "up", folder.name, "--port", "0", "--admin-port", "0"],
+        [*TRILITH, "up", folder.name, "--port", "0", "--admin-port", "0"],
         cwd=folder.parent,
         stderr=subprocess.PIPE,
         text=True,
@@ -260,7 +258,7 @@ def test_a_refused_start_creates_no_cluster(tmp_path: Path) -> None:
         (["--listen", "0.0.0.0"], "InsecureListen"),
         (["--port", str(number), "--admin-port", "0", "--listen", "nowhere.invalid"], "InsecureListen"),
     ):
-        done = subprocess.run([*PROGRAM, "up", str(folder), *options], capture_output=True, text=True, check=False)
+        done = subprocess.run([*TRILITH, "up", str(folder), *options], capture_output=True, text=True, check=False)
         assert done.returncode == 1
         assert code in done.stderr
         assert [path.name for path in folder.iterdir()] == ["run"]

@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,8 +14,8 @@ from urllib.parse import quote
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from tests.polling import block_until
-from tests.probe.conftest import Http
+from tests.driver import TRILITH, Http
+from tests.polling import PATIENCE_S, block_until
 
 pytestmark = pytest.mark.probe
 
@@ -41,7 +40,7 @@ def resume_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def put_command(cluster: LocalCluster, file: Path, key: str, *words: str) -> list[str]:
     """The command that stores the file."""
     put = ["put", str(file), f"default/{key}", "--part-size", "8M", "--json", "--dir", str(cluster.folder)]
-    return [sys.executable, "-P", "-m", "api.cli.main", *put, *words]
+    return [*TRILITH, *put, *words]
 
 
 @contextmanager
@@ -86,7 +85,7 @@ def test_an_upload_resumes_after_its_client_was_killed(cluster: LocalCluster, la
     assert http("HEAD", "/objects/killed").status == 404
     with partly_stored(put_command(cluster, large, "killed"), http, "killed", len(before) + 4) as again:
         now = part_times(http, "killed")
-        out, err = again.communicate(timeout=20)
+        out, err = again.communicate(timeout=PATIENCE_S)
     assert {number: now[number] for number in before} == before  # none of them was sent again
     assert (again.returncode, err) == (0, "")
     (made,) = json.loads(out)["stored"]
@@ -100,7 +99,7 @@ def test_an_upload_survives_a_killed_api_process(cluster: LocalCluster, large: P
     http = Http(cluster.access())
     with partly_stored(put_command(cluster, large, "api"), http, "api", 4) as running:
         assert cluster.signal("api-1") is not None
-        out, err = running.communicate(timeout=40)
+        out, err = running.communicate(timeout=PATIENCE_S)
     assert (running.returncode, err) == (0, "")
     (made,) = json.loads(out)["stored"]
     assert (made["size"], made["parts"], made["resumed_parts"]) == (SIZE, PARTS, 0)
@@ -114,7 +113,7 @@ def test_an_interrupted_upload_is_kept_unless_resuming_is_disabled(
     http = Http(cluster.access())
     with partly_stored(put_command(cluster, large, "interrupted"), http, "interrupted", 3) as running:
         running.send_signal(signal.SIGINT)
-        _, err = running.communicate(timeout=10)
+        _, err = running.communicate(timeout=PATIENCE_S)
     assert running.returncode == 130
     assert "parts are stored; run the same command again to continue" in err
     (upload,) = uploads(http, "interrupted")
@@ -123,7 +122,7 @@ def test_an_interrupted_upload_is_kept_unless_resuming_is_disabled(
     with partly_stored(command, http, "interrupted", 1, besides=upload) as once:
         assert upload not in uploads(http, "interrupted")
         once.send_signal(signal.SIGINT)
-        _, err = once.communicate(timeout=10)
+        _, err = once.communicate(timeout=PATIENCE_S)
     assert (once.returncode, err) == (130, "the upload was aborted\n")
     assert uploads(http, "interrupted") == []
     assert os.listdir(tmp_path / "state" / "trilith" / "uploads") == []

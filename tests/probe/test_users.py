@@ -8,14 +8,18 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
-from tests.probe.user_commands import as_user
+from tests.driver import trilith
 
 pytestmark = pytest.mark.probe
 
 
-def as_root(cluster: LocalCluster, *arguments: str, given: str | None = None) -> str:
+def as_user(cluster: LocalCluster, key: tuple[str, str], *arguments: str, operator: bool = False, code: int = 0) -> str:
+    return trilith(*arguments, access=cluster.access(operator=operator), key=key, code=code)
+
+
+def as_root(cluster: LocalCluster, *arguments: str, given: str = "") -> str:
     """Run `trilith user` with the root key; returns its output."""
-    return cluster.command("user", *arguments, "--dir", str(cluster.folder), input=given).stdout
+    return trilith("user", *arguments, "--dir", cluster.folder, input=given).stdout
 
 
 def add(cluster: LocalCluster, name: str) -> tuple[str, str]:
@@ -58,7 +62,10 @@ def test_a_secret_can_be_piped_in_and_a_removed_key_is_refused_immediately(clust
     as_user(cluster, second, "ls")
 
 
+@pytest.mark.real_starts
 def test_secrets_are_in_no_other_file_command_line_or_environment(cluster: LocalCluster) -> None:
+    cluster.down()
+    cluster.up()  # an earlier test has started forks, which show the environment of the fork server
     _, made = add(cluster, "zoe")
     given = "zoes-secret-from-a-pipe"
     as_root(cluster, "key", "add", "zoe", "--access-key", "ZOEKEY", "--secret-key-file", "-", given=given)

@@ -15,9 +15,9 @@ from botocore.exceptions import ClientError
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 from tests.api.iam.sdk import document, trust
+from tests.driver import Http
 from tests.folders import short_folder
 from tests.patience import patient
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
@@ -205,7 +205,7 @@ def test_the_next_request_to_any_api_process_is_refused(clients: Clients, change
     check(clients, change, trials=3)
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.parametrize("change", CHANGES)
 def test_the_next_request_is_refused_in_each_of_many_trials(clients: Clients, change: str) -> None:
     check(clients, change, trials=150)

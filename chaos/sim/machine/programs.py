@@ -236,7 +236,7 @@ def _refuse(*_: object) -> NoReturn:
 
 def install() -> None:
     read, write, sysconf = os.read, os.write, os.sysconf
-    no_input = SimpleNamespace(fileno=lambda: 0, isatty=lambda: False)
+    no_input = SimpleNamespace(fileno=lambda: 0, isatty=lambda: False, readline=lambda: "")
     replace(sys, executable="/simulated/python", stdin=no_input)
     WORLD.keep_apart(sys, "stdin", lambda: no_input)
     replace(os, environ={}, isatty=lambda _fd: False)

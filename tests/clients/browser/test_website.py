@@ -11,10 +11,11 @@ from markdown_it import MarkdownIt
 
 from chaos.harness.processes import Roles
 from tests.clients.environments import environment
+from tests.driver import trilith
 from tests.folders import short_folder
 from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.edges import EdgeProcess, trilith
+from tests.probe.edges import EdgeProcess
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
@@ -41,9 +42,9 @@ def test_a_browser_reads_the_manual_through_an_edge():
     with short_folder() as folder, Roles(patient(folder / "c")) as roles, EdgeProcess(roles, "near") as edge:
         site, host = folder / "site", f"manual.s3-website.localhost:{edge.port}"
         pages, start = generate(site), f"http://{host}/"
-        trilith(roles, "website", "manual", str(site))
+        trilith("website", "manual", str(site), access=roles.access())
         lifetime = "max-age=0, s-maxage=3600, stale-if-error=3600"
-        trilith(roles, "bucket", "set", "manual", "--cache-control", lifetime, "--edge-responses")
+        trilith("bucket", "set", "manual", "--cache-control", lifetime, "--edge-responses", access=roles.access())
 
         done = subprocess.run([python, HERE / "manual.py", start], capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
@@ -64,8 +65,9 @@ def test_a_browser_reads_the_manual_through_an_edge():
             return edge.http("GET", "/", key=False, host=host)
 
         (site / "index.html").write_text("renewed")
-        trilith(roles, "website", "manual", str(site))
+        trilith("website", "manual", str(site), access=roles.access())
         block_until(home, lambda got: got.body == b"renewed" and got.headers["cache-status"].startswith("near; hit"))
-        block_until(lambda: json.loads(trilith(roles, "edge", "list", "--json", operator=True))["edges"][0]["local"])
+        operator = roles.access(operator=True)
+        block_until(lambda: json.loads(trilith("edge", "list", "--json", access=operator).stdout)["edges"][0]["local"])
         roles.kill("api-1")
         assert block_until(home, lambda got: "stale-if-error" in got.headers.get("cache-status", "")).body == b"renewed"
