@@ -22,6 +22,10 @@ UNDECODABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 deep nesting causes RecursionError."""
 
 
+class EndsProcess(Exception):
+    """The process cannot safely go on. No server takes this for the error of one connection."""
+
+
 class WireError(msgspec.Struct, frozen=True, array_like=True):
     """An error as encoded in an RPC error frame."""
 

@@ -44,7 +44,6 @@ from api.server.http1 import (
 )
 from api.server.sending import Sender, TakeBack
 from cluster.errors import Refused
-from cluster.log import get_logger
 from cluster.ports import plain_address
 from cluster.rpc.streams import TlsConnection
 
@@ -65,8 +64,6 @@ _STEP_S = 0.0003
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
-
-_log = get_logger("server")
 
 
 class Connection:
@@ -101,7 +98,7 @@ class Connection:
         self.caller = ""  # of its last request
 
     async def run(self) -> None:
-        """Serve the connection until it is to be closed. Never raises errors caused by the client."""
+        """Serve the connection until it is to be closed. Raises CLIENT_ERRORS, and the errors of the application."""
         stream = self._stream
         try:
             self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
@@ -125,10 +122,6 @@ class Connection:
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
                         await stream.send_end()
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
-            return  # caused by the client; no state is left behind
-        except Exception:  # noqa: BLE001 - must not end the process
-            _log.exception("connection_failed")
         finally:
             self.connections.discard(self, address)
             self.connections.unclaim(self.caller)

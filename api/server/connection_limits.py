@@ -62,6 +62,10 @@ The scope may be as incomplete as one from `http1.outline`.
 """
 
 
+CLIENT_ERRORS = (OSError, trio.BrokenResourceError, trio.TooSlowError)
+"""A client can cause these on its connection. They leave no state behind, and are not logged."""
+
+
 class ClientGone(OSError):
     """The client has closed the connection or stopped reading."""
 

@@ -30,13 +30,10 @@ from api.server.connection_limits import (
     send_all,
 )
 from api.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
-from cluster.log import get_logger
 from cluster.ports import plain_address
 
 _SEND_IDLE_S = 60.0
 """A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
-
-_log = get_logger("server")
 
 
 class StrictServer(TCPServer):
@@ -63,7 +60,7 @@ class StrictServer(TCPServer):
         self.overdue_at = math.inf  # this class enforces its timeouts itself
 
     async def run(self) -> None:
-        """Serve the connection to its end."""
+        """Serve the connection to its end. Raises CLIENT_ERRORS, and the errors of the application."""
         stream = self._stream
         try:
             client = plain_address(stream.socket.getpeername())
@@ -79,10 +76,6 @@ class StrictServer(TCPServer):
             with trio.fail_after(HANDSHAKE_S):
                 await stream.handshake()
             await self._serve(client, plain_address(stream.socket.getsockname()))
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
-            return  # caused by the client; no state is left behind
-        except Exception:  # noqa: BLE001 - must not end the process
-            _log.exception("connection_failed")
         finally:
             self._connections.discard(self, address)
 

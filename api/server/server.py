@@ -18,11 +18,12 @@ import trio
 from hypercorn.trio.worker_context import WorkerContext
 
 from api.server.connection import Connection
-from api.server.connection_limits import Connections, Stream
+from api.server.connection_limits import CLIENT_ERRORS, Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
 from api.server.kept_ports import are_kept
 from api.server.sockets import BACKLOG, Listener
+from cluster.containment import contain
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.rpc.streams import tcp_connection
@@ -74,10 +75,14 @@ async def serve(
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
 
     async def accepted(client: socket.socket, tls: ssl.SSLContext | None) -> None:
-        with closing(tcp_connection(client, tls)) as stream:
-            if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
-                stream.limit_buffers(size)
-            await handle(stream)
+        try:
+            with closing(tcp_connection(client, tls)) as stream:
+                if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
+                    stream.limit_buffers(size)
+                await handle(stream)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            client.close()
+            contain(error, expected=CLIENT_ERRORS)
 
     def take_arrivals(listener: Listener, most: int) -> None:
         arrivals = listener.arrivals(most)

@@ -3,7 +3,8 @@
 One listener serves multiplexed calls and bulk transfers; the client's HELLO says which. Rules: the requests in flight
 on a connection are bounded, and one over the bound gets an error at once; a peer that does not read its responses is
 not read from, and in the end disconnected (see SendQueue); a malformed frame closes its connection and nothing else;
-an exception in a handler is logged, and its caller gets an error.
+an exception in a handler is logged, and its caller gets an error; any other exception is logged and closes its
+connection, and only what `cluster.containment` lets pass ends the server.
 """
 
 import socket
@@ -16,6 +17,7 @@ import msgspec
 import trio
 
 from cluster.config import Address
+from cluster.containment import contain
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -206,7 +208,7 @@ class _Server:
     free_slots: trio.Semaphore
 
     async def serve_socket(self, sock: socket.socket) -> None:
-        """Serve one connection from handshake to end. Raises only for defects of this program."""
+        """Serve one connection from handshake to end. Raises only what `contain` raises."""
         connection: Connection | None = None
         try:
             with trio.move_on_after(handshake_s(self.timings)) as scope:
@@ -221,6 +223,8 @@ class _Server:
                 await self._serve_transfers(connection, peer)
         except (trio.BrokenResourceError, FrameError, Refused, Unavailable) as error:
             _log.info("connection_ended", address=str(self.listener.address), reason=str(error))
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, address=str(self.listener.address))
         finally:
             if connection is not None:
                 connection.close()
@@ -251,6 +255,8 @@ class _Server:
                     await handler(request, stream)
                 except Exception as error:  # noqa: BLE001 - a failing request ends here
                     failure = _failure(self.service, request, error)
+                except BaseExceptionGroup as errors:
+                    _contain_cancelled(self.service, request, errors)
         if scope.cancelled_caught:
             failure = OutcomeUnknown("DeadlineExceeded", "the transfer's deadline has passed")
         elif failure is None and not stream.responded:
@@ -409,6 +415,8 @@ class _Session:
                 kind, body = Kind.RESPONSE, await self._service.handlers[request.method](request)
             except Exception as error:  # noqa: BLE001 - a failing request ends here
                 body = encode_error(_failure(self._service, request, error))
+            except BaseExceptionGroup as errors:
+                _contain_cancelled(self._service, request, errors)
             await self._queue.wait_for_space(HEADER_BYTES + len(body))
         del self._tasks[request_id]
         if scope.cancelled_caught:
@@ -436,6 +444,11 @@ def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
         retry_after_s=1.0,
         limit={"rpc_send_queue_bytes_max": limits.rpc_send_queue_bytes_max},
     )
+
+
+def _contain_cancelled(service: Service, request: Request, errors: BaseExceptionGroup[BaseException]) -> None:
+    """Log the errors of a handler that has failed while it was cancelled, and raise the cancellation."""
+    contain(errors, "handler_failed", (TrilithError,), service=service.name, method=request.method)
 
 
 def _failure(service: Service, request: Request, error: Exception) -> TrilithError:

@@ -19,6 +19,7 @@ from typing import Protocol
 
 import msgspec
 
+from cluster.errors import EndsProcess
 from metaraft.raft.messages import AppendEntries
 
 
@@ -28,7 +29,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     data: bytes
 
 
-class BrokenInvariant(Exception):
+class BrokenInvariant(EndsProcess):
     """A state that Raft rules out: a bug, or a member that lost what it had acknowledged. The process must end:
     continuing could lose acknowledged writes."""
 

@@ -19,8 +19,9 @@ import msgspec
 import trio
 
 from cluster.config import Address, Config, MemberConfig
+from cluster.containment import contain
 from cluster.disk import Disk
-from cluster.errors import UNDECODABLE, Refused, Unavailable
+from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.idle import note_activity, tick
 from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
@@ -535,7 +536,12 @@ class Member:
         with failing_disk():
             await prefetch_command(self.store.readers, request.body)
         self._prefetching -= 1
-        self._accept(request, reply)
+        try:
+            self._accept(request, reply)
+        except Exception as error:  # noqa: BLE001 - raises what must pass
+            contain(error, "handler_failed", service=SERVICE, method=request.method)
+            if reply.wanted:
+                reply.error(OutcomeUnknown("InternalError", f"{self._node.name} has failed at a command; see its log"))
         self._step()
 
     def _step(self) -> None:

@@ -28,7 +28,7 @@ import msgspec
 import trio
 
 from cluster.disk import FULL
-from cluster.errors import Corrupt
+from cluster.errors import Corrupt, EndsProcess
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
@@ -102,7 +102,7 @@ class Executed(msgspec.Struct, frozen=True):
     results: Sequence[bytes]
 
 
-class DiskFailed(Exception):
+class DiskFailed(EndsProcess):
     """The journal or the database is unreliable: end the process and do not restart it."""
 
 

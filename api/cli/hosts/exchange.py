@@ -13,7 +13,7 @@ import struct
 import tempfile
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -31,6 +31,7 @@ from api.cli.hosts.protocol import (
     open_request,
     seal,
 )
+from cluster.containment import contain
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
 from cluster.ports import listen_address
 
@@ -118,8 +119,9 @@ class InvitationServer:
         self._connections += 1
         stream = trio.SSLStream(plain, self._context, server_side=True)
         try:
-            with suppress(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
-                await self._exchange(stream)
+            await self._exchange(stream)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
         finally:
             self._connections -= 1
             await trio.aclose_forcefully(stream)

@@ -8,6 +8,7 @@ import trio
 
 from api.cli.output import say
 from api.server.sockets import bind
+from cluster.containment import contain
 from cluster.errors import Refused
 
 _CONNECTION_S = 10.0
@@ -39,7 +40,13 @@ class WaitingPort:
             await trio.serve_listeners(self._serve, [listener])
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        with suppress(trio.BrokenResourceError), trio.move_on_after(_CONNECTION_S):
+        try:
+            await self._answer(stream)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(trio.BrokenResourceError,))
+
+    async def _answer(self, stream: trio.SocketStream) -> None:
+        with trio.move_on_after(_CONNECTION_S):
             head = b""
             while b"\r\n\r\n" not in head and len(head) < _HEAD_BYTES_MAX and (piece := await stream.receive_some()):
                 head += piece

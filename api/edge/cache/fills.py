@@ -17,6 +17,7 @@ from api.edge.upstream.hosts import Upstream
 from api.origin.protocol import GetBlocks, encode
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
 from chunkd.protocol.fingerprints import Fingerprints, fingerprints_of
+from cluster.containment import contain
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
@@ -168,6 +169,9 @@ class Fills:
             fill.error = error
         except OSError as error:
             self._store.note_failure(error)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            fill.error = Unavailable("InternalError", "the edge has failed to fetch a chunk; see its log")
+            contain(error, "handler_failed", (TrilithError,))
         finally:
             self._count -= 1
             self._running[chunk.chunk_id].remove(fill)

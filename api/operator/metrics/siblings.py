@@ -8,6 +8,7 @@ its series are missing. When it responds again, its series resume with its own c
 
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,7 @@ import trio
 
 from api.operator.metrics.process import ProcessMetrics
 from cluster.config import Config, UnixAddress, address
+from cluster.containment import contain
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
@@ -69,17 +71,11 @@ class Siblings:
             _log.warning("metrics_not_shared", reason=reason)
 
     async def _serve(self, listener: Listener, sock: socket.socket) -> None:
-        with trio.move_on_after(TIMEOUT_S):
-            try:
-                connection = await listener.authenticate(sock)
-            except TrilithError:
-                return
-            try:
+        try:
+            with trio.move_on_after(TIMEOUT_S), closing(await listener.authenticate(sock)) as connection:
                 await connection.send_all(_encode(self.read()))
-            except trio.BrokenResourceError:
-                return
-            finally:
-                connection.close()
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(TrilithError, trio.BrokenResourceError))
 
     async def all(self) -> dict[str, ProcessMetrics | None]:
         """The metrics of all processes by name, this one first; None for those that do not respond."""

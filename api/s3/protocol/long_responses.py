@@ -18,6 +18,7 @@ from api.http.messages import Headers, Response
 from api.s3.protocol import xml
 from api.s3.protocol.errors import error_response
 from api.s3.protocol.request import S3Request
+from cluster.containment import contain
 from cluster.errors import OutcomeUnknown, TrilithError
 
 BEGIN_S = 10.0
@@ -97,6 +98,8 @@ class _Running:
                 self._found = await self._work()
         except Exception as error:  # noqa: BLE001 - `outcome` raises it: the request fails, not the process
             self._found = error
+        except BaseExceptionGroup as errors:  # it has failed while the process stops
+            contain(errors, "handler_failed", (TrilithError,))
         finally:
             self.ended.set()
 

@@ -8,7 +8,7 @@ import signal
 import socket
 import ssl
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 
 import trio
@@ -16,6 +16,7 @@ import trio
 from api.cli.minio_server.takeover.child import forked
 from api.server.certificates import Certificate
 from api.server.sockets import bind
+from cluster.containment import contain
 from cluster.limits import KIB
 
 _HEAD_BYTES_MAX = 64 * KIB
@@ -59,11 +60,19 @@ async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, perce
         free = trio.Semaphore(_CONNECTIONS_MAX)
         while True:
             await free.acquire()
-            nursery.start_soon(answer, await listener.accept(), free)
+            nursery.start_soon(serve, await listener.accept(), free)
 
-    async def answer(plain: trio.SocketStream, free: trio.Semaphore) -> None:
+    async def serve(plain: trio.SocketStream, free: trio.Semaphore) -> None:
+        try:
+            with plain.socket:
+                await answer(plain)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(trio.BrokenResourceError,))
+        free.release()
+
+    async def answer(plain: trio.SocketStream) -> None:
         stream = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain
-        with plain.socket, trio.move_on_after(_CONNECTION_S), suppress(trio.BrokenResourceError):
+        with trio.move_on_after(_CONNECTION_S):
             head = b""
             while b"\r\n\r\n" not in head and len(head) < _HEAD_BYTES_MAX and (more := await stream.receive_some()):
                 head += more
@@ -71,7 +80,6 @@ async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, perce
             await plain.send_eof()
             while await plain.receive_some():  # an unread body would reset the connection, and lose the response
                 pass
-        free.release()
 
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)

@@ -115,6 +115,28 @@ async def test_work_is_limited_and_ends_when_its_client_goes_away(monkeypatch) -
         await until(ended.is_set)
 
 
+async def test_a_client_that_goes_away_while_the_server_stops_does_not_fail_the_server(monkeypatch) -> None:
+    began, server = trio.Event(), trio.CancelScope()
+
+    async def endless(*_arguments, **_options):
+        began.set()
+        try:
+            await trio.sleep_forever()
+        finally:
+            server.cancel()  # ClientGone is on its way through the nursery of the work
+
+    monkeypatch.setattr(requests, "plan_drain", endless)
+    monkeypatch.setattr(slow_work, "SPACE_S", 0.01)
+    async with running_cluster(chunkds=1) as cluster:
+        with server:
+            async with served(cluster, operator=True):
+                async with await trio.open_tcp_stream("127.0.0.1", cluster.apps.process.ports["operator"]) as stream:
+                    key = f"Authorization: Bearer {ACCESS}:{SECRET}"
+                    await stream.send_all(f"POST /disks/chunk-1/drain HTTP/1.1\r\nHost: a\r\n{key}\r\n\r\n".encode())
+                    await began.wait()
+                await trio.sleep_forever()
+
+
 async def test_the_status_names_a_removed_disk_until_its_host_has_dropped_it() -> None:
     async def commands():
         findings = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json["findings"]
