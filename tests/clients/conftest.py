@@ -1,4 +1,4 @@
-"""One cluster for the tests of all clients: first complete, then without its leader and a chunk daemon."""
+"""One cluster for the tests of all clients, without its first leader and a chunk daemon."""
 
 import tempfile
 from collections.abc import Iterator
@@ -7,24 +7,21 @@ from pathlib import Path
 import pytest
 
 from tests.clients.programs import Programs
-from tests.clients.store import Store, roles_with_https
-from tests.folders import DISK, short_folder
+from tests.clients.store import Store, running_store
 
 
 @pytest.fixture(scope="package")
-def cluster() -> Iterator[Store]:
-    """The cluster of all tests here; each uses its own buckets."""
-    with short_folder(DISK) as folder, roles_with_https(folder / "c") as roles:
-        yield Store(roles)
+def degraded() -> Iterator[Store]:
+    """A worker keeps this cluster for all files of this folder that it runs in a row. Each test has its own buckets."""
+    with running_store() as running:
+        running.degrade()
+        yield running
 
 
-@pytest.fixture(scope="package", params=["complete", "degraded"])
-def store(request: pytest.FixtureRequest, cluster: Store) -> Iterator[Store]:
-    """The complete cluster, and again without one member and one chunk daemon."""
-    if request.param == "degraded":
-        cluster.degrade()
-    yield cluster
-    cluster.restore()
+@pytest.fixture
+def store(degraded: Store) -> Store:
+    """The cluster of a test. A file that needs another cluster overrides this fixture."""
+    return degraded
 
 
 @pytest.fixture

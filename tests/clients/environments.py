@@ -10,6 +10,8 @@ import shutil
 import subprocess
 import sys
 import venv
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 FOLDER = Path(__file__).resolve().parent
@@ -23,56 +25,73 @@ class MissingClient(Exception):
     """A client program is not installed; the message names the command that installs it."""
 
 
+@contextmanager
+def locked(name: str) -> Iterator[None]:
+    """Wait until no other worker or run of the tests uses this name below `ROOT`."""
+    (file := ROOT / f"{name}.lock").parent.mkdir(parents=True, exist_ok=True)
+    with file.open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _installed(name: str, listed: str, install: Callable[[Path], object]) -> Path:
+    """The folder of an environment. `install` fills it anew, unless it was made from the same list."""
+    folder = ROOT / name
+    with locked(name):
+        if not (stamp := folder / "installed").exists() or stamp.read_text() != listed:
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            install(folder)
+            stamp.write_text(listed)
+    return folder
+
+
 def environment(name: str, requirements: Path | None = None) -> Path:
     """The Python of an environment with the listed packages (by default requirements/NAME.txt)."""
-    folder, requirements = ROOT / name, requirements or FOLDER / "requirements" / f"{name}.txt"
-    python, stamp = folder / "bin" / "python", folder / "installed"
-    listed = requirements.read_text()
-    ROOT.mkdir(exist_ok=True)
-    with (ROOT / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # another worker may be installing the same environment
-        if not stamp.exists() or stamp.read_text() != listed:
-            venv.create(folder, clear=True)
-            pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "--python", python]
-            subprocess.run([*pip, "install", "--no-compile", "-r", requirements], check=True, stdout=sys.stderr)
-            stamp.write_text(listed)
-    return python
+    requirements = requirements or FOLDER / "requirements" / f"{name}.txt"
+
+    def install(folder: Path) -> None:
+        venv.create(folder)
+        pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "--python", folder / "bin/python"]
+        subprocess.run([*pip, "install", "--no-compile", "-r", requirements], check=True, stdout=sys.stderr)
+
+    return _installed(name, requirements.read_text(), install) / "bin/python"
 
 
 def node_modules(name: str) -> Path:
     """The folder of an environment with the npm packages of requirements/NAME.json."""
-    folder, requirements = ROOT / name, FOLDER / "requirements" / f"{name}.json"
-    listed, package = requirements.read_text(), folder / "package.json"
-    stamp = folder / "installed"
-    if not stamp.exists() or stamp.read_text() != listed:
-        folder.mkdir(parents=True, exist_ok=True)
-        package.write_text(listed)
+    listed = (FOLDER / "requirements" / f"{name}.json").read_text()
+
+    def install(folder: Path) -> None:
+        (folder / "package.json").write_text(listed)
         quiet = ["--no-audit", "--no-fund", "--no-package-lock", "--silent"]
         subprocess.run([program("npm"), "install", *quiet], cwd=folder, check=True, stdout=sys.stderr)
-        stamp.write_text(listed)
-    return folder
+
+    return _installed(name, listed, install)
 
 
 def go_program(source: Path) -> Path:
     """The program of the Go module in a folder. It is built in a copy, which gets the indirect requirements."""
-    folder = ROOT / f"{source.parent.name}_{source.name}"
-    shutil.copytree(source, folder, dirs_exist_ok=True)
-    build = [program("go"), "build", "-mod=mod", "-buildvcs=false", "-o", "program"]
-    subprocess.run(build, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True, stdout=sys.stderr)
-    return folder / "program"
+
+    def install(folder: Path) -> None:
+        shutil.copytree(source, folder, dirs_exist_ok=True)
+        build = [program("go"), "build", "-mod=mod", "-buildvcs=false", "-o", "program"]
+        subprocess.run(build, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True, stdout=sys.stderr)
+
+    listed = "".join(file.read_text() for file in sorted(source.iterdir()))
+    return _installed(f"{source.parent.name}_{source.name}", listed, install) / "program"
 
 
 def jars(name: str) -> Path:
     """The folder with the Java libraries of Maven's project requirements/NAME.xml."""
-    folder, listed = ROOT / name, (FOLDER / "requirements" / f"{name}.xml").read_text()
-    stamp = folder / "installed"
-    if not stamp.exists() or stamp.read_text() != listed:
-        folder.mkdir(parents=True, exist_ok=True)
+    listed = (FOLDER / "requirements" / f"{name}.xml").read_text()
+
+    def install(folder: Path) -> None:
         (folder / "pom.xml").write_text(listed)
         copy = ["--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=libs"]
         subprocess.run([program("mvn"), *copy], cwd=folder, check=True, stdout=sys.stderr)
-        stamp.write_text(listed)
-    return folder / "libs"
+
+    return _installed(name, listed, install) / "libs"
 
 
 def terraform_with_provider() -> tuple[Path, Path]:

@@ -4,10 +4,15 @@ import hashlib
 import os
 from pathlib import Path
 
+import pytest
+
 from tests.clients.scenarios.steps import MIB, content
 from tests.seeded import random_bytes
 
 GIB = 1024 * MIB
+
+LARGE = [pytest.param(128 * MIB, id="128 MiB"), pytest.param(GIB, id="1 GiB", marks=pytest.mark.soak)]
+"""The sizes of a file that a client sends in parts of 16 MiB."""
 
 TREE = {"a.txt": 10, "empty": 0, "folder/b c+d.bin": 100_000, "folder/deep/ключ 鍵.bin": 9 * MIB, "z=&?#%20": 3}
 """Names and sizes that are known to be difficult; one file has several parts and chunks."""
@@ -29,7 +34,7 @@ def files_of(folder: Path) -> dict[str, bytes]:
     return {str(file.relative_to(folder)): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
 
 
-def large_file(file: Path, size: int = GIB) -> Path:
+def large_file(file: Path, size: int) -> Path:
     """Write a file of random bytes, so that none of its chunks is stored yet."""
     with file.open("wb") as opened:
         for _ in range(size // (16 * MIB)):

@@ -8,6 +8,7 @@ from pathlib import Path
 from tests.clients.environments import FOLDER, environment
 from tests.clients.scenarios.steps import new_name
 from tests.clients.store import Store
+from tests.driver import TRILITH
 
 _REPOSITORY = FOLDER.parent.parent
 
@@ -69,6 +70,11 @@ class Programs:
             f"{output}\n{self.stderr}{self.store.logs()}"
         )
         return output
+
+    def trilith(self, *words: str | Path) -> str:
+        """Run a command. It gets the settings of this Python, so that it can be a fork (`tests/forks.py`)."""
+        own = {name: value for name, value in os.environ.items() if name.startswith(("PYTHON", "LANG", "LC_", "TZ"))}
+        return self(*TRILITH, *words, environ={"LANG": ""} | own)
 
     def start_scenario(self, python: Path, name: str, *arguments: str) -> subprocess.Popen[str]:
         """Start a scenario and return immediately."""

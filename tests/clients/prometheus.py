@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -38,7 +39,7 @@ class Prometheus:
 
     def wait_for(self, expression: str) -> list[Sample]:
         """The first value that is not empty."""
-        return block_until(lambda: self.query(expression), logs=lambda: f" for {expression}")
+        return block_until(lambda: self.query(expression) or time.sleep(0.5), logs=lambda: f" for {expression}")
 
 
 @contextmanager

@@ -20,8 +20,8 @@ from cluster.config import S3Config
 from cluster.ports import free_ports
 from tests.clients.environments import debian
 from tests.clients.scenarios.steps import new_name
-from tests.clients.store import Store, reconfigure, roles_with_https
-from tests.folders import DISK, short_folder
+from tests.clients.store import Store, running_store
+from tests.folders import short_folder
 from tests.polling import PATIENCE_S, block_until
 
 REPOSITORY = Path(__file__).parents[2]
@@ -91,11 +91,8 @@ class Proxy:
 @pytest.fixture(scope="module")
 def proxied() -> Iterator[Store]:
     """A cluster that trusts a proxy on its own host."""
-    with short_folder(DISK) as folder:
-        roles = roles_with_https(folder / "c")
-        reconfigure(roles, api=roles.config.api[:1], s3=S3Config(trusted_proxies=("127.0.0.1",)))
-        with roles:
-            yield Store(roles)
+    with running_store(https=False, s3=S3Config(trusted_proxies=("127.0.0.1",))) as running:
+        yield running
 
 
 def make_certificate(folder: Path) -> None:

@@ -4,6 +4,8 @@ It runs without a supervisor, so a killed process stays dead until the test star
 """
 
 import io
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -15,37 +17,36 @@ from api.client.endpoint import Access
 from api.client.http import Client, decode
 from chaos.harness.processes import Roles
 from cluster import identity
-from cluster.config import FILE_NAME, ApiConfig, dump, load
+from cluster.config import ApiConfig
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_ports
 from tests.clients.scenarios.steps import MIB
+from tests.folders import DISK, short_folder
 from tests.patience import patient
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
 
-def roles_with_https(folder: Path) -> Roles:
-    """A cluster with an API for HTTP and one for HTTPS as `localhost`, not started yet."""
-    roles = Roles(patient(folder))
-    identity.make_ca(folder / "tls", roles.config.cluster_id)
-    identity.make_node_certificate(folder / "tls", "localhost")
-    port, admin_port = free_ports(2)
-    secure = ApiConfig(
-        name="api-2",
-        object_listen=f"127.0.0.1:{port}",
-        operator_listen=f"127.0.0.1:{admin_port}",
-        tls_cert=str(folder / "tls" / "localhost.pem"),
-        tls_key=str(folder / "tls" / "localhost.key"),
-    )
-    reconfigure(roles, api=(*roles.config.api, secure))
-    return roles
-
-
-def reconfigure(roles: Roles, **sections: Any) -> None:
-    """Change sections of cluster.toml before the cluster starts."""
-    file = roles.folder / FILE_NAME
-    file.write_text(dump(msgspec.structs.replace(roles.config, **sections)))
-    roles.config = load(file)
+@contextmanager
+def running_store(*, https: bool = True, **sections: Any) -> Iterator["Store"]:
+    """A cluster with these sections of cluster.toml. It has an API for HTTP, and one for HTTPS as `localhost`."""
+    with short_folder(DISK) as folder:
+        roles = Roles(patient(folder / "c"))
+        if https:
+            identity.make_ca(tls := roles.folder / "tls", roles.config.cluster_id)
+            identity.make_node_certificate(tls, "localhost")
+            port, admin_port = free_ports(2)
+            secure = ApiConfig(
+                name="api-2",
+                object_listen=f"127.0.0.1:{port}",
+                operator_listen=f"127.0.0.1:{admin_port}",
+                tls_cert=str(tls / "localhost.pem"),
+                tls_key=str(tls / "localhost.key"),
+            )
+            sections["api"] = (*roles.config.api, secure)
+        roles.configure(msgspec.structs.replace(roles.config, **sections))
+        with roles:
+            yield Store(roles)
 
 
 @dataclass
@@ -84,11 +85,6 @@ class Store:
         for name in self.down:
             self.roles.kill(name)
         self.wait_writable()
-
-    def restore(self) -> None:
-        """Start the processes that are down."""
-        self.start(self.down)
-        self.down = []
 
     def kill_all(self) -> list[str]:
         """Kill all running processes at the same time; returns their names."""

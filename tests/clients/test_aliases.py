@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import sys
 
 import pytest
 
@@ -17,8 +16,8 @@ pytestmark = pytest.mark.clients
 
 def snapshot(programs: Programs, bucket: str) -> str:
     """Take a snapshot, and return its alias."""
-    line = (sys.executable, "-P", "-m", "api.cli.main", "bucket", "snapshot", bucket, "before", "--json")
-    return json.loads(programs(*line, environ={"AWS_ENDPOINT_URL": programs.store.access.endpoint}))["alias"]
+    words = ("bucket", "snapshot", bucket, "before", "--json", "--endpoint", programs.store.access.endpoint)
+    return json.loads(programs.trilith(*words))["alias"]
 
 
 def test_rclone_and_the_aws_cli_read_a_snapshot_and_copy_from_it(rclone: Client, programs: Programs) -> None:  # noqa: F811

@@ -207,19 +207,13 @@ def test_current_aws_manages_users_roles_policies_and_acls(aws: Aws) -> None:
     check_access(aws)
 
 
-def test_aws_of_debian_manages_users_roles_policies_and_acls(old_aws: Aws) -> None:
-    check_access(old_aws)
+@pytest.mark.sample("check_s3", "check_streams_and_links", rest="soak")
+@pytest.mark.parametrize("check", [check_s3, check_streams_and_links, check_calls, check_access])
+def test_aws_of_debian_does_the_same_without_checksums(old_aws: Aws, check) -> None:
+    check(old_aws)
 
 
-def test_aws_s3_of_debian_transfers_files_without_checksums(old_aws: Aws) -> None:
-    check_s3(old_aws)
-    check_streams_and_links(old_aws)
-
-
-def test_aws_s3api_of_debian_sends_single_requests(old_aws: Aws) -> None:
-    check_calls(old_aws)
-
-
+@pytest.mark.sample("CRC64NVME", "SHA256", rest="soak")
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_aws_sends_and_verifies_all_kinds_of_checksums(aws: Aws, algorithm: str) -> None:
     name, small, large = aws.bucket("checksums"), aws.folder / "small", aws.folder / "large"

@@ -19,12 +19,6 @@ FILES = {"small": content(1000), "large": content(17 * MIB)}
 
 
 @pytest.fixture
-def store(cluster):
-    """One run is enough: the tests are about what the clients ask for."""
-    return cluster
-
-
-@pytest.fixture
 def source(programs):
     (programs.folder / "in").mkdir()
     for name, data in FILES.items():

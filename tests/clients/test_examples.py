@@ -1,8 +1,6 @@
 """The examples of docs/clients.md for boto3 and rclone work as written, with a key that is limited to one bucket."""
 
 import json
-import sys
-from pathlib import Path
 
 import pytest
 
@@ -10,25 +8,18 @@ from tests.clients.environments import environment, program
 from tests.clients.manual_examples import example
 from tests.clients.programs import Programs
 from tests.clients.scenarios.steps import new_name
-from tests.clients.store import Store
 
 pytestmark = pytest.mark.clients
 
 
 @pytest.fixture
-def store(cluster: Store) -> Store:
-    """One run is enough: the tests are about the settings of the clients."""
-    return cluster
-
-
-@pytest.fixture
 def bucket(programs: Programs, request: pytest.FixtureRequest) -> str:
     """A new bucket. The programs get the key of a user who may use only this bucket, or the prefix in the parameter."""
-    name, trilith = new_name("photos"), Path(sys.executable).with_name("trilith")
+    name = new_name("photos")
     endpoint, operator = (programs.store.roles.access(operator=each).endpoint for each in (False, True))
-    programs(trilith, "mb", name, "--endpoint", endpoint)
+    programs.trilith("mb", name, "--endpoint", endpoint)
     rights = ("--bucket", name + getattr(request, "param", ""), "--rights", "read,write,delete,list")
-    user = json.loads(programs(trilith, "user", "add", name, *rights, "--endpoint", operator, "--json"))
+    user = json.loads(programs.trilith("user", "add", name, *rights, "--endpoint", operator, "--json"))
     programs.environ |= {
         "AWS_ENDPOINT_URL": endpoint,
         "AWS_ACCESS_KEY_ID": user["access_key"],

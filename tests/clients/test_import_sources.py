@@ -106,17 +106,17 @@ class Move:
 
 
 @pytest.fixture
-def move(other, cluster, tmp_path, monkeypatch):
+def move(other, store, tmp_path, monkeypatch):
     for name, value in {
         "XDG_STATE_HOME": str(tmp_path),
         "SOURCE_ACCESS_KEY_ID": ACCESS,
         "SOURCE_SECRET_ACCESS_KEY": SECRET,
-        "AWS_ACCESS_KEY_ID": cluster.access.access_key,
-        "AWS_SECRET_ACCESS_KEY": cluster.access.secret_key,
+        "AWS_ACCESS_KEY_ID": store.access.access_key,
+        "AWS_SECRET_ACCESS_KEY": store.access.secret_key,
         "no_proxy": "*",
     }.items():
         monkeypatch.setenv(name, value)
-    with SourceClient(other.access) as source, S3Client(cluster.access) as here:
+    with SourceClient(other.access) as source, S3Client(store.access) as here:
         yield Move(other, source, here, monkeypatch)
 
 

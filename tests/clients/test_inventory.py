@@ -17,7 +17,6 @@ from api.client.paths import object_path
 from chaos.bench.listings import key_of, load
 from tests.api.inventory.site import configuration
 from tests.clients.environments import environment, program
-from tests.clients.programs import Programs
 from tests.polling import block_until
 
 pytestmark = pytest.mark.clients
@@ -26,8 +25,8 @@ OBJECTS = 20_000
 
 
 @pytest.mark.skipif(not shutil.which("duckdb"), reason="needs duckdb with httpfs on PATH; conda-forge has both")
-def test_a_report_that_is_made_under_writes_equals_a_snapshot(cluster, tmp_path):
-    programs, access, roles = Programs(cluster, tmp_path), cluster.access, cluster.roles
+def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
+    access, roles = store.access, store.roles
     trio.run(load, roles.config, "counted", OBJECTS)
     with Client(access) as client:
         client.call("PUT", "/buckets/reports").body()

@@ -13,9 +13,9 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from tests.api.iam.issuer import running_issuer, token_of
 from tests.clients.environments import program
 from tests.clients.slapd import SUFFIX, Slapd
+from tests.driver import Http
 from tests.folders import short_folder
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.clients
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import new_name
+from tests.driver import Http
 from tests.polling import PATIENCE_S, block_until
-from tests.probe.conftest import Http
 
 pytestmark = [pytest.mark.clients, pytest.mark.skipif(not shutil.which("mc"), reason="needs mc on PATH")]
 

@@ -2,8 +2,7 @@
 
 import json
 import shutil
-import sys
-from pathlib import Path
+from functools import partial
 
 import pytest
 
@@ -11,7 +10,6 @@ from tests.clients.files import large_file
 from tests.clients.minio_server import SECRET, minio
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import MIB, new_name
-from tests.clients.store import Store
 
 __all__ = ["minio"]  # a fixture
 
@@ -22,16 +20,10 @@ pytestmark = [
 ]
 
 
-@pytest.fixture
-def store(cluster: Store) -> Store:
-    """One run is enough: the test is about the source."""
-    return cluster
-
-
 def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str) -> None:
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
     endpoint, bucket = programs.store.access.endpoint, new_name("import")
-    importing = Client(programs, Path(sys.executable).with_name("trilith"), "import")
+    importing = partial(programs.trilith, "import")
     old, new = f"old/{bucket}", f"new/{bucket}"
     large_file(mc.folder / "large", 17 * MIB)
     (mc.folder / "text").write_text("text" * 5000)
@@ -70,7 +62,7 @@ def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str)
 
 def test_encrypted_objects_and_the_default_of_their_bucket_are_imported(programs: Programs, minio: str) -> None:
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
-    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    trilith, access = programs.trilith, programs.store.access
     programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
     bucket = new_name("encrypted")
     old, new = f"old/{bucket}", f"new/{bucket}"
@@ -92,7 +84,7 @@ def test_encrypted_objects_and_the_default_of_their_bucket_are_imported(programs
 
 def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs: Programs, minio: str) -> None:
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
-    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    trilith, access = programs.trilith, programs.store.access
     programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
     own, imported, from_file = (new_name("ilm") for _ in range(3))
     places = (f"new/{own}", f"old/{imported}")
@@ -121,7 +113,7 @@ def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs
 
 def test_mc_locks_as_in_minio_and_an_import_copies_the_locks(programs: Programs, minio: str) -> None:
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
-    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    trilith, access = programs.trilith, programs.store.access
     programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
     own, imported = new_name("lock"), new_name("lock")
     large_file(mc.folder / "large", 17 * MIB)

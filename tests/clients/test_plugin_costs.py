@@ -21,6 +21,7 @@ def cpu_s(process) -> float:
 
 
 @pytest.mark.clients
+@pytest.mark.bench
 def test_the_plugin_starts_about_as_cheaply_as_moto(monkeypatch) -> None:
     monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
     python, session = environment("moto"), botocore.session.get_session()

@@ -1,5 +1,6 @@
 """The dashboard and the alert rules, evaluated by Prometheus on the metrics of a cluster and on recorded samples."""
 
+import itertools
 import json
 import os
 import resource
@@ -24,9 +25,9 @@ from cluster.limits import CHUNK_BYTES
 from cluster.process import read_pid
 from tests.clients.environments import program
 from tests.clients.prometheus import Prometheus, scraping
+from tests.driver import Http
 from tests.folders import short_folder
 from tests.polling import block_until
-from tests.probe.conftest import Http
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
@@ -75,6 +76,7 @@ def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus, tm
         assert http.s3("GET", "/default/a").status == 200
         waiting = {name: expression for name, expression in waiting.items() if not prometheus.query(expression)}
         assert time.monotonic() < deadline, f"no data for {waiting}"
+        time.sleep(0.5)
 
 
 def test_the_requests_of_all_processes_are_counted_once(cluster: LocalCluster, prometheus: Prometheus) -> None:
@@ -237,11 +239,13 @@ def test_a_filling_disk_and_a_late_clock_of_a_member_raise_alerts(
     three_members: tuple[LocalCluster, Prometheus],
 ) -> None:
     cluster, prometheus = three_members
-    step_bytes = shutil.disk_usage(cluster.folder).free // 10_000  # each second: it would be full in three hours
+    free_bytes = shutil.disk_usage(cluster.folder).free
+    goals = itertools.count(free_bytes, -free_bytes // 10_000)  # one each second: it would be full in three hours
     with (cluster.folder / "filling").open("wb") as file:
 
-        def fill() -> None:
-            os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, step_bytes)
+        def fill() -> None:  # this also takes the space that other tests free meanwhile
+            if (surplus := shutil.disk_usage(cluster.folder).free - next(goals)) > 0:
+                os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, surplus)
 
         wait_firing(prometheus, "MemberSpaceRunsOut", cause=fill)
 

@@ -1,10 +1,10 @@
-"""rclone: synchronised and compared folders, streams, versions, and a file of 1 GiB in parts."""
+"""rclone: synchronised and compared folders, streams, versions, and a large file in parts."""
 
 import json
 
 import pytest
 
-from tests.clients.files import GIB, TREE, files_of, large_file, plant
+from tests.clients.files import LARGE, TREE, files_of, large_file, plant
 from tests.clients.programs import Client
 from tests.clients.rclone_command import rclone
 from tests.clients.scenarios.steps import MIB, content
@@ -59,11 +59,12 @@ def test_rclone_lists_and_fetches_versions_and_cleans_them_up(rclone: Client) ->
     assert rclone("lsf", "--s3-versions", f"{bucket}/folder") == ""
 
 
-def test_rclone_copies_1_gib_in_parts_unchanged(rclone: Client) -> None:
+@pytest.mark.parametrize("size", LARGE)
+def test_rclone_copies_a_large_file_in_parts_unchanged(rclone: Client, size: int) -> None:
     bucket, source = rclone.bucket("large"), rclone.folder / "source"
     source.mkdir()
-    large_file(source / "gibibyte")
+    large_file(source / "large", size)
     rclone("copy", "--s3-chunk-size", "16M", "--s3-upload-concurrency", "4", source, bucket, timeout_s=600)
-    assert json.loads(rclone("lsjson", bucket))[0]["Size"] == GIB
+    assert json.loads(rclone("lsjson", bucket))[0]["Size"] == size
     assert json.loads(rclone("backend", "list-multipart-uploads", bucket)) == {bucket.removeprefix("t:"): []}
     rclone("check", "--download", source, bucket, timeout_s=600)

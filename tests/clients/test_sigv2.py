@@ -1,35 +1,23 @@
 """Clients that use signature version 2, on a cluster that accepts it: boto3, presigned URLs of the AWS CLI, s3cmd."""
 
-import tempfile
 import urllib.request
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from cluster.config import S3Config
 from tests.clients.environments import environment
 from tests.clients.programs import Client, Programs, s3cmd_client
-from tests.clients.store import Store, reconfigure, roles_with_https
+from tests.clients.store import Store, running_store
 
 pytestmark = pytest.mark.clients
 
 
 @pytest.fixture(scope="module")
-def old_store() -> Iterator[Store]:
+def store() -> Iterator[Store]:
     """A cluster with `s3.sigv2`."""
-    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder:
-        roles = roles_with_https(Path(folder, "c"))
-        reconfigure(roles, s3=S3Config(sigv2=True))
-        with roles:
-            yield Store(roles)
-
-
-@pytest.fixture
-def programs(old_store: Store) -> Iterator[Programs]:
-    """Runs client programs against that cluster."""
-    with tempfile.TemporaryDirectory(prefix="trilith-client-") as folder:
-        yield Programs(old_store, Path(folder))
+    with running_store(s3=S3Config(sigv2=True)) as running:
+        yield running
 
 
 def test_boto3_signs_with_version_2(programs: Programs) -> None:

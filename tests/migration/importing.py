@@ -4,13 +4,11 @@ import json
 import os
 import re
 import subprocess
-import sys
 from contextlib import contextmanager
 from datetime import datetime
 
+from tests.driver import TRILITH
 from tests.migration.stores import ROOT
-
-TRILITH = [sys.executable, "-m", "trilith"]
 
 
 def _environ(state):

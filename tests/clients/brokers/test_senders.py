@@ -1,21 +1,35 @@
-"""Each sender against its real server: only what is stored counts as sent, and a failure names its cause."""
+"""Each sender against its real server: only what is stored counts as sent, also across a restart, and a failure names
+its cause."""
 
+import json
 import re
 import socket
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 import pytest
 import trio
+from aws_lambda_powertools.utilities.data_classes import S3Event
 
 from api.events.senders import Destination
 from cluster import outside_proxy
 from cluster.errors import Unavailable
 from cluster.ports import free_ports
-from tests.clients.brokers.servers import Kafka, Nats, RabbitMq, certificate, send
+from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.clients.brokers.servers import PASSWORD, USER, Kafka, Nats, RabbitMq, certificate, send
+from tests.polling import PATIENCE_S, until
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
+
+KEYS, ROUNDS = [f"in/cat {number}.jpg" for number in range(20)], 30
+
+
+@pytest.fixture(scope="module", params=[Nats, Kafka, RabbitMq], ids=lambda kind: kind.__name__.lower())
+def broker(request, tmp_path_factory):
+    with request.param(tmp_path_factory.mktemp("broker")) as server:
+        yield server
 
 
 def test_messages_of_one_key_arrive_in_order(broker):
@@ -93,3 +107,34 @@ def test_each_kind_has_its_own_way_to_place_a_message(broker):
         url = f"kafka://127.0.0.1:{broker.plain_port}/events"
         send(Destination(url), b'"own"')
     assert broker.received().count(b'"own"') == 1
+
+
+async def test_each_event_arrives_in_order_across_a_restart(broker):
+    async with running_site() as site:
+        files = ["--ca", str(broker.folder / "server.crt"), "--certificate", str(broker.folder / "client.pem")]
+        await site.trilith(
+            "target", "add", "broker", broker.url, "--user", USER, *files, TRILITH_TARGET_SECRET=PASSWORD
+        )
+        await site.trilith("target", "test", "broker")
+        assert (await site.s3("PUT", "/default?notification", configuration(rule("broker")))).status == 200
+
+        async def delivery():
+            return (await site.json("target", "list"))["targets"][0]["buckets"][0]
+
+        for size in range(ROUNDS):
+            for key in KEYS:
+                await site.cluster.put(f"/objects/{key.replace(' ', '%20')}", b"x" * size)
+            if size == ROUNDS // 3:
+                broker.kill()
+            elif size == 2 * ROUNDS // 3:
+                assert (await until(delivery, lambda found: found["error"]))["lag"] >= len(KEYS)
+                await trio.to_thread.run_sync(broker.start)
+        await until(delivery, lambda found: not found["lag"], timeout_s=2 * PATIENCE_S)
+
+    sizes = defaultdict(dict)
+    for body in await trio.to_thread.run_sync(broker.received):
+        if b'"Records"' in body:
+            event = S3Event(json.loads(body))
+            assert (event.bucket_name, event.record.event_name) == ("default", "ObjectCreated:Put")
+            sizes[event.object_key][event.record.s3.get_object.size] = None
+    assert {key: list(found) for key, found in sizes.items()} == {key: list(range(ROUNDS)) for key in KEYS}

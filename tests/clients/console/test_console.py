@@ -1,12 +1,11 @@
 """Chromium walks through the console of a cluster: runs `walk.py` in its own environment.
 
-TRILITH_CONSOLE_OBJECTS sets the size of the large bucket.
+TRILITH_CONSOLE_OBJECTS sets the size of the large bucket in the soak.
 """
 
 import os
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -18,9 +17,10 @@ from chaos.harness.processes import Roles
 from tests.api.backup.site import running_site
 from tests.api.served_cluster import served
 from tests.clients.environments import environment
+from tests.driver import Http
 from tests.folders import DISK, short_folder
+from tests.patience import patient
 from tests.polling import block_until
-from tests.probe.conftest import Http
 
 HERE = Path(__file__).parent
 
@@ -36,17 +36,19 @@ def cause_events(roles: Roles) -> None:
 
 
 @pytest.mark.clients
-def test_a_browser_walks_through_all_pages_of_the_console() -> None:
+@pytest.mark.parametrize("objects", [12_000, pytest.param(OBJECTS, marks=pytest.mark.soak)])
+def test_a_browser_walks_through_all_pages_of_the_console(objects: int) -> None:
+    """The console sorts 10,000 names at first, so each size is above that."""
     python = environment("console", HERE / "requirements.txt")
-    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder, Roles(Path(folder, "c")) as roles:
+    with short_folder() as folder, Roles(patient(folder / "c")) as roles:
         access = roles.access()
-        trio.run(load, roles.config, "large", OBJECTS, 1)
+        trio.run(load, roles.config, "large", objects, 1)
         cause_events(roles)
         add_archive = ["class", "add", "GLACIER", "--archive", "--dir", roles.folder]
         subprocess.run([sys.executable, "-P", "-m", "api.cli.main", *add_archive], check=True)
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         done = subprocess.run(
-            [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large", str(OBJECTS)],
+            [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large", str(objects)],
             env=os.environ | keys,
             timeout=1800,
             check=False,

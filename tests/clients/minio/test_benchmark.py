@@ -11,10 +11,11 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.bench.minio.workloads import WORKLOADS
+from chaos.harness.namespaces import ip
 from cluster.exit_codes import CommandExit
 from tests.clients.environments import PROGRAMS
+from tests.driver import NEEDED
 from tests.polling import block_until
-from tests.probe.namespaces import NEEDED, ip
 
 pytestmark = pytest.mark.clients
 
@@ -28,6 +29,7 @@ def assert_nothing_is_left(folder):
     assert str(folder) not in subprocess.check_output(["ps", "-eww", "-o", "args"], text=True)
 
 
+@pytest.mark.bench
 @pytest.mark.parametrize(("table", "rows"), [pytest.param("hosts", 17, marks=NEEDED), ("machine", 15), ("server", 15)])
 def test_each_workload_gets_a_row(table, rows, tmp_path, monkeypatch):
     for name, workload in WORKLOADS.items():
@@ -56,6 +58,7 @@ def test_a_missing_requirement_is_named(user, message, tmp_path, monkeypatch):
     assert (done.exit_code, message in done.output) == (CommandExit.REFUSED, True), done.output
 
 
+@pytest.mark.bench
 @pytest.mark.parametrize(
     ("table", "file"),
     [pytest.param("hosts", "host-1/run/supervisor.out", marks=NEEDED), ("machine", "minio-1/load")],

@@ -15,7 +15,7 @@ from tests.clients.environments import program
 from tests.clients.minio.servers import responds, running
 from tests.polling import block_until
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.clients, pytest.mark.bench]
 
 _MAPPING = re.compile(r"^\w+-\w+ \S+ (\w+) \S+ \d+ +(/[^\n]*).*?^Rss: +(\d+).*?^Anonymous: +(\d+)", re.M | re.S)
 

@@ -17,6 +17,7 @@ from tests.minio_volumes.volumes import VARIABLES, drives_in, facts_in, shown_ve
 pytestmark = pytest.mark.clients
 
 
+@pytest.mark.sample(every=3, rest="soak")
 @pytest.mark.parametrize(
     ("release", "words", "lost"),
     [

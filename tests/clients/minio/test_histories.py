@@ -66,6 +66,7 @@ def served(store, paths):
     return found
 
 
+@pytest.mark.sample(every=2, rest="soak")
 @pytest.mark.parametrize(("release", "drives", "missing"), [("minio", 4, 0), ("minio", 1, 0), ("minio@2024.02", 4, 2)])
 async def test_each_object_arrives_as_minio_serves_it(release, drives, missing, tmp_path):
     folders = [tmp_path / f"d{number}" for number in range(drives)]

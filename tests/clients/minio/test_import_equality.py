@@ -8,9 +8,10 @@ from api.client.s3 import S3Client
 from api.s3.formats.locks import BYPASS
 from tests.api.s3.example_requests import HOLD, RETENTION
 from tests.clients.environments import program
+from tests.driver import TRILITH
 from tests.migration.facts import differences, read_facts
 from tests.migration.filling import HIDDEN, admin, fill, put
-from tests.migration.importing import TRILITH, following, run_import
+from tests.migration.importing import following, run_import
 from tests.migration.stores import ENCODING, KEY_NAME, ROOT, VARIABLES, Service
 
 pytestmark = pytest.mark.clients

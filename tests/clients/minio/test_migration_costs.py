@@ -19,12 +19,13 @@ from chaos.bench.minio.workloads import WORKLOADS, build_client
 from chaos.harness.processes import proportional_bytes
 from cluster.limits import MIB
 from tests.clients.environments import program
+from tests.driver import TRILITH
 from tests.migration.filling import put
-from tests.migration.importing import TRILITH, following
+from tests.migration.importing import following
 from tests.migration.stores import ROOT, VARIABLES, Service
 from tests.seeded import random_bytes
 
-pytestmark = pytest.mark.clients
+pytestmark = [pytest.mark.clients, pytest.mark.bench]
 
 COUNTS = {
     "put-small": int(os.environ.get("TRILITH_SMALL_OBJECTS", "1000")),

@@ -4,12 +4,12 @@ import json
 import os
 import re
 import subprocess
-import sys
 
 import pytest
 
 from tests.clients.environments import program
 from tests.clients.prometheus import running
+from tests.driver import TRILITH
 from tests.folders import DISK, short_folder
 from tests.migration.stores import ROOT, VARIABLES, Service
 
@@ -38,7 +38,7 @@ WITHOUT_A_DRIVE = ("minio_cluster_drive_offline_total == 1", "minio_cluster_heal
 
 @pytest.mark.parametrize("name", ["minio", "trilith"])
 def test_jobs_are_up_and_rules_notice_a_lost_drive(name):
-    command = [program("minio")] if name == "minio" else [sys.executable, "-m", "trilith"]
+    command = [program("minio")] if name == "minio" else TRILITH
     with short_folder(DISK) as folder, Service(command, [f"{folder}/d{{1...4}}"], VARIABLES) as service:
         store, address = service.ready(), f"127.0.0.1:{service.port}"
         store.must("PUT", "/box")

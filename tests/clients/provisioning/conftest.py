@@ -4,12 +4,6 @@ import pytest
 
 
 @pytest.fixture
-def store(cluster):
-    """One run is enough: the tests are about what the tools ask for."""
-    return cluster
-
-
-@pytest.fixture
 def programs(programs):
     """The cluster is also the proxy for every other host. So Terraform reaches S3 Control at ACCOUNT.127.0.0.1
     without a name server, and a request for any other host fails here."""

@@ -2,9 +2,7 @@
 
 import json
 import shutil
-import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -18,8 +16,6 @@ from tests.clients.scenarios.steps import new_name
 from tests.polling import block_until
 
 pytestmark = pytest.mark.clients
-
-TRILITH = Path(sys.executable).with_name("trilith")
 
 RESOURCE = """
 resource "aws_s3_bucket_notification" "photos" {
@@ -60,7 +56,7 @@ class Hook(ThreadingHTTPServer):
 
     def add(self):
         endpoint = self.programs.store.roles.access(operator=True).endpoint
-        return self.programs(TRILITH, "target", "add", self.name, self.url, "--endpoint", endpoint).strip()
+        return self.programs.trilith("target", "add", self.name, self.url, "--endpoint", endpoint).strip()
 
     def wait_for(self, *events):
         block_until(lambda: [record["eventName"] for record in self.records], lambda names: names == [*events])
@@ -148,11 +144,11 @@ def test_an_import_copies_the_rules_of_minio_once_their_target_exists(programs, 
     bucket = new_name("notify")
     mc("mb", f"old/{bucket}")
     mc("event", "add", f"old/{bucket}", "arn:minio:sqs::OLD:webhook")
-    line = (TRILITH, "import", "s3", minio, "--endpoint", programs.store.access.endpoint, "--json")
-    reads, missing = sorted(json.loads(programs(*line))["not_copied"], key=lambda text: "'OLD'" in text)
+    line = ("import", "s3", minio, "--endpoint", programs.store.access.endpoint, "--json")
+    reads, missing = sorted(json.loads(programs.trilith(*line))["not_copied"], key=lambda text: "'OLD'" in text)
     assert "s3:ObjectAccessed:*" in reads
     assert "there is no target 'OLD'" in missing
     hook.add()
-    assert json.loads(programs(*line))["not_copied"] == [reads]
+    assert json.loads(programs.trilith(*line))["not_copied"] == [reads]
     client(programs.store, "s3").put_object(Bucket=bucket, Key="key")
     hook.wait_for("ObjectCreated:Put")

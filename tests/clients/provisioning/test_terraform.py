@@ -1,7 +1,6 @@
 """Terraform with the AWS provider, configured as in docs/clients.md. The first test applies every `.tf` file here."""
 
 import json
-import sys
 
 import pytest
 
@@ -25,7 +24,7 @@ def test_terraform_creates_changes_and_destroys_without_drift(programs, store):
 def test_terraform_sets_transitions_without_drift(programs, store):
     def change_classes(verb):
         for name in ("ONEZONE_IA", "GLACIER_IR"):
-            programs(sys.executable, "-P", "-m", "api.cli.main", "class", verb, name, "--dir", store.roles.folder)
+            programs.trilith("class", verb, name, "--dir", store.roles.folder)
 
     change_classes("add")
     terraform = Terraform(programs, [FOLDER / "bucket.tf", FOLDER / "classes" / "transitions.tf"])
