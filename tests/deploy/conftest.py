@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import podman
-from tests.deploy.debian import ROOT
+from tests.deploy.debian import ROOT, locked
 from tests.deploy.engine import Base, Engine
 from tests.folders import DISK, short_folder
 from tests.polling import block_until
@@ -29,6 +29,7 @@ def module_engine():
     """The engine of a test file. Tests reach its published ports at 127.0.0.1."""
     with short_folder(DISK) as folder, ExitStack() as stack:
         if program := _ordinary_engine():
+            stack.enter_context(locked("engine"))  # the machine's own engine has each port once
 
             def build(_name: str, checkout: Path, options: list[str]) -> None:
                 line = [program, "build", f"--build-arg=BASE={BASE}", *options, checkout]
@@ -73,18 +74,12 @@ def minio_image(module_engine):
     return module_engine.image("minio")
 
 
-@pytest.fixture(scope="session")
-def old_checkout():
-    """The source of the last release."""
-    with short_folder(DISK) as made:
-        extract_source(RELEASES[-1].commit, made)
-        yield made
-
-
 @pytest.fixture(scope="module")
-def old_image(module_engine, old_checkout):
+def old_image(module_engine):
     """The name of the default image of the last release."""
-    return module_engine.image(checkout=old_checkout)
+    with short_folder(DISK) as checkout:
+        extract_source(RELEASES[-1].commit, checkout)
+        return module_engine.image(checkout=checkout)
 
 
 def _ordinary_engine() -> str | None:

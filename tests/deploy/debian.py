@@ -4,7 +4,6 @@ Inside the tree, apt and pip need no network: they install from the folders of `
 once, into `.clients/deploy`, which several checkouts may share.
 """
 
-import fcntl
 import hashlib
 import os
 import shutil
@@ -70,13 +69,9 @@ def digest(*values: object) -> str:
     return hashlib.sha256(repr(values).encode()).hexdigest()[:12]
 
 
-@contextmanager
 def locked(name: str):
-    """Wait until no other run of the tests changes this part of the cache."""
-    CACHE.mkdir(parents=True, exist_ok=True)
-    with (CACHE / f"{name}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
+    """A context in which no other run of the tests changes this part of the cache."""
+    return environments.locked(f"{CACHE.name}/{name}")
 
 
 @contextmanager

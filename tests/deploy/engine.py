@@ -38,6 +38,19 @@ def call(*line, given: str = "", environment: Mapping[str, str] = {}, merged: bo
     return done.stdout
 
 
+def repeated(attempt: Callable[[], str]) -> str:
+    """The output of the first attempt that does not raise Failed. Each starts several processes, so a pause follows."""
+
+    def look() -> str:
+        try:
+            return attempt()
+        except Failed:
+            time.sleep(1)
+            raise
+
+    return block_until(look, lambda _: True, retried=(Failed,), timeout_s=WAIT_S)
+
+
 def s3_client(url: str, access_key: str, secret_key: str, **config):
     """A client of botocore. It repeats no request, unless `config` has `retries`."""
     defaults = {"retries": {"total_max_attempts": 1}, "proxies": {}, "read_timeout": WAIT_S}
@@ -135,18 +148,15 @@ class Container:
 
         def attempt() -> str:
             assert self.inspect()["State"]["Running"], f"the container has ended:\n{self.logs()}"
-            try:
-                return self.run(*command, given=given)
-            except Failed:
-                time.sleep(1)  # each attempt starts several processes
-                raise
+            return self.run(*command, given=given)
 
-        return block_until(attempt, lambda _: True, retried=(Failed,), timeout_s=WAIT_S)
+        return repeated(attempt)
 
     def wait_healthy(self) -> None:
         """Repeat its health check until the check passes. Without systemd, Podman schedules no checks."""
         kind, *check = self.inspect()["Config"]["Healthcheck"]["Test"]
-        self.retry(*(check if kind == "CMD" else ["sh", "-c", " ".join(check)]))
+        repeat = ("sh", "-c", 'until "$@"; do sleep 0.5; done', "sh")  # each command of the engine costs more
+        self.run(*repeat, *(check if kind == "CMD" else ["sh", "-c", " ".join(check)]))
 
     def url(self, port: int = 9000) -> str:
         """The URL at which the test reaches a published port."""

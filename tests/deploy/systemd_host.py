@@ -1,8 +1,9 @@
 """A Debian host that systemd boots in systemd-nspawn, with its own network, on an overlay above the cached tree."""
 
 import shlex
+import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,14 +11,19 @@ from pathlib import Path
 import pytest
 
 from tests.deploy import debian
-from tests.deploy.engine import WAIT_S, Failed, call
+from tests.deploy.engine import WAIT_S, Failed, call, repeated
 from tests.folders import DISK, short_folder
 from tests.polling import block_until
+from tests.stored.releases import extract_source
 
 _ENVIRONMENT = ("env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive")
 _INSTALL = "apt-get update; apt-get install --yes --no-install-recommends"
 _BOOT = f"{_INSTALL} systemd systemd-sysv dbus sudo"
-_BUILD = f"{_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev; python3 -m venv /opt/build"
+_BUILD = f"""
+    {_INSTALL} gcc libc6-dev libldap-dev libsasl2-dev; python3 -m venv /opt/build
+    bash /mnt/source/.ci/deb/build /opt/build/bin/python /mnt/dist
+    /opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/source
+"""
 
 
 @dataclass
@@ -32,7 +38,7 @@ class Host:
         return call("nsenter", f"--target={self.pid}", "--all", *_ENVIRONMENT, *shell, merged=True)
 
     def retry(self, script: str) -> str:
-        return block_until(lambda: [self(script)], retried=(Failed,))[0]
+        return repeated(lambda: self(script))
 
     def refusal(self, script: str, user: str = "root") -> str:
         with pytest.raises(Failed) as failed:
@@ -41,16 +47,25 @@ class Host:
         return str(failed.value).partition("\nexit code ")[2]
 
 
-def build_packages(checkouts: Mapping[str, Path], output: Path) -> None:
-    """Build the package of each checkout into `output/NAME`, and the wheel of the last one into `output`. The hosts do
-    not get the tools that this needs."""
-    binds = [f"--bind={output}:/mnt/dist", *(f"--bind-ro={one}:/mnt/{name}" for name, one in checkouts.items())]
-    builds = [f"bash /mnt/{name}/.ci/deb/build /opt/build/bin/python /mnt/dist/{name}" for name in checkouts]
-    builds.append(f"/opt/build/bin/pip wheel --no-deps --wheel-dir /mnt/dist /mnt/{[*checkouts][-1]}")
-    for checkout in checkouts.values():
-        debian.sources(checkout)
+def build_package(checkout: Path, output: Path) -> None:
+    """Build the package and the wheel of a checkout into a new folder. The hosts do not get the tools for that."""
+    output.mkdir()
+    debian.sources(checkout)
+    binds = f"--bind={output}:/mnt/dist", f"--bind-ro={checkout}:/mnt/source"
     with _container(*binds, "--setenv=DPKG_DEB_COMPRESSOR_TYPE=none") as nspawn:
-        subprocess.run([*nspawn, "sh", "-ec", "; ".join((_BUILD, *builds))], stdin=subprocess.DEVNULL, check=True)
+        subprocess.run([*nspawn, "sh", "-ec", _BUILD], stdin=subprocess.DEVNULL, check=True)
+
+
+def package_of_release(commit: str) -> Path:
+    """The folder with the package of an earlier release, which is built once for all runs."""
+    folder = debian.tree().with_name(f"package-{commit}")
+    with debian.locked("package"), short_folder(DISK) as work:
+        if not folder.exists():
+            extract_source(commit, work / "source")
+            build_package(work / "source", work / "built")
+            shutil.copytree(work / "built", draft := folder.with_suffix(".draft"), dirs_exist_ok=True)
+            draft.rename(folder)
+    return folder
 
 
 @contextmanager

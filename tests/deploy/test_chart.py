@@ -11,7 +11,7 @@ from tests.deploy.engine import WAIT_S, s3_client
 from tests.deploy.kubernetes import Kubelet, Namespace, control_plane
 from tests.folders import short_folder
 from tests.seeded import random_bytes
-from tests.stored.releases import RELEASES
+from tests.stored.releases import RELEASES, extract_source
 
 pytestmark = pytest.mark.skipif(os.getuid() != 0, reason="the volumes of pods belong to root")
 
@@ -114,17 +114,19 @@ def test_the_default_values_make_a_cluster_that_grows_its_volumes_and_keeps_two_
         assert client(kubelet, PODS[0]).get_object(Bucket="default", Key=key)["Body"].read() == BODY
 
 
-def test_an_installation_of_the_last_release_keeps_its_user_and_its_objects(
-    namespace, kubelet, old_image, old_checkout
-):
-    kubelet.images[f"trilith:{RELEASES[-1].version}"] = old_image
+@pytest.mark.sample("0.2.0", rest="soak")
+@pytest.mark.parametrize(("release", "user"), [(RELEASES[3], 1000), (RELEASES[-1], None)], ids=["0.2.0", "last"])
+def test_an_earlier_installation_keeps_its_user_and_its_objects(namespace, kubelet, engine, tmp_path, release, user):
+    """The chart of 0.2.0 is the last one that names a user."""
+    extract_source(release.commit, tmp_path)
+    kubelet.images[f"trilith:{release.version}"] = engine.image(checkout=tmp_path)
     namespace.kubectl("create", "secret", "generic", "own", f"--from-literal=secret={random_bytes(32).hex()}")
-    deploy(namespace, kubelet, "--set=existingSecret=own", chart=old_checkout / "cluster" / "helm")
+    deploy(namespace, kubelet, "--set=existingSecret=own", chart=tmp_path / "cluster" / "helm")
     kubelet.containers[PODS[0]].retry("trilith", "put", "-", "default/key", given=BODY.hex())
     deploy(namespace, kubelet, "--reuse-values", "--set=storage.size=1Ti")
     assert sizes(namespace) == ["1Ti"] * 4
     for pod in PODS:
-        assert namespace.get(f"pods/{pod}")["spec"]["securityContext"]["runAsUser"] == 1000
+        assert namespace.get(f"pods/{pod}")["spec"]["securityContext"].get("runAsUser") == user
         assert trilith.__version__ in kubelet.containers[pod].run("trilith", "--version")
         assert kubelet.containers[pod].run("trilith", "cat", "default/key") == BODY.hex()
 

@@ -55,6 +55,9 @@ class Hosts:
     def container(self, host):
         return self.project.container(f"trilith-{host}")
 
+    def wait_logged(self, host, text):
+        block_until(lambda: text in self.container(host).logs() or time.sleep(1), timeout_s=WAIT_S)
+
     def put(self, host, key):
         self.clients[host].put_object(Bucket="default", Key=key, Body=key.encode() * 5000)
         self.stored.append(key)
@@ -107,19 +110,21 @@ def slow_name_server(hosts, folder, image):
     return server
 
 
-def test_each_volume_is_emptied_in_turn_while_names_resolve_late_and_slowly(engine, folder, image):
+@pytest.mark.sample("first", rest="soak")
+@pytest.mark.parametrize("turns", [[1], PORTS], ids=["first", "all"])
+def test_each_volume_is_emptied_in_turn_while_names_resolve_late_and_slowly(engine, folder, image, turns):
     hosts = Hosts(engine, folder, image)
     hosts.project.up()
     for host in PORTS:
         hosts.container(host).wait_healthy()
     hosts.put(1, "first")
     cluster_id, names = hosts.check_whole(), slow_name_server(hosts, folder, image)
-    for emptied in PORTS:
+    for emptied in turns:
         hosts.empty(emptied)
         names.run("touch", "/tmp/unknown")
         with load_in_threads(*(partial(hosts.attempt, host, f"{emptied}/") for host in PORTS), pause_s=1):
             hosts.project.up()
-            block_until(lambda host=emptied: "waiting for trilith-" in hosts.container(host).logs(), timeout_s=WAIT_S)
+            hosts.wait_logged(emptied, "waiting for trilith-")
             assert [probe(emptied, check) for check in ("live", "ready", READY)] == [200, 503, 503]
             names.run("rm", "/tmp/unknown")
             wait_for(READY)
@@ -167,7 +172,7 @@ def test_the_second_host_is_needed_and_two_empty_hosts_wait_for_a_recovery(engin
 
     hosts.empty(1, 2)
     hosts.project.up()
-    block_until(lambda: "cannot join while" in hosts.container(3).logs() or time.sleep(1), timeout_s=WAIT_S)
+    hosts.wait_logged(3, "cannot join while")
     assert [probe(host, READY) for host in PORTS] == [503] * 3
     hosts.container(3).stop()
     script = "trilith recover /data --yes; echo exit code $?"  # two disks are missing

@@ -11,8 +11,9 @@ import pytest
 
 from tests.deploy.debian import ROOT
 from tests.deploy.engine import call
-from tests.deploy.systemd_host import booted, build_packages
+from tests.deploy.systemd_host import booted, build_package, package_of_release
 from tests.folders import DISK, short_folder
+from tests.stored.releases import RELEASES
 
 pytestmark = pytest.mark.skipif(
     os.getuid() != 0 or not shutil.which("systemd-nspawn"), reason="needs root and `.ci/packages deploy`"
@@ -23,10 +24,11 @@ INSTALL = "apt-get install --yes --reinstall --no-install-recommends"
 
 
 @pytest.fixture(scope="module")
-def host(old_checkout):
+def host():
     with short_folder(DISK) as packages:
         packages.chmod(0o755)
-        build_packages({"old": old_checkout, "new": ROOT}, packages)
+        shutil.copytree(package_of_release(RELEASES[-1].commit), packages / "old")
+        build_package(ROOT, packages / "new")
         with booted(packages) as made:
             upgrade_from_last_release(made)
             yield made
@@ -197,7 +199,7 @@ def test_an_upgrade_restarts_the_unit_of_an_edge_too(host):
 
 def test_after_pip_each_process_restarts_before_it_would_mix_versions(host):
     ours = "export TRILITH_DIR=~/store PATH=/opt/pip/bin:$PATH;"
-    install = "/opt/pip/bin/pip install --quiet /mnt/dist/*.whl"
+    install = "/opt/pip/bin/pip install --quiet /mnt/dist/new/*.whl"
 
     def pids():
         found = json.loads(host(f"{ours} trilith status --json", "ann"))["processes"]

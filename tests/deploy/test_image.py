@@ -28,6 +28,7 @@ def test_a_new_container_with_another_name_and_port_serves_the_objects_of_the_vo
         assert container.stop() == 0
 
 
+@pytest.mark.sample(every=2, rest="soak")
 @pytest.mark.parametrize(
     ("target", "user", "command"),
     [

@@ -115,7 +115,9 @@ def test_a_limit_that_cannot_hold_the_processes_is_refused_at_the_start(engine, 
         engine.run(*limited(160), image, "server", "/data/{1...4}")
 
 
-def test_each_of_three_hosts_takes_bursts_while_a_disk_is_repaired(engine, image, folder):
+@pytest.mark.sample("the repaired host", rest="soak")
+@pytest.mark.parametrize("count", [1, 3], ids=["the repaired host", "each host"])
+def test_each_of_three_hosts_takes_bursts_while_a_disk_is_repaired(engine, image, folder, count):
     (folder / "secret").write_text("5e" * 32)
     keys = {"TRILITH_ROOT_ACCESS_KEY": ACCESS, "TRILITH_ROOT_SECRET_KEY": SECRET}
     project = engine.compose(ROOT / "compose.yaml", folder, image, **keys)
@@ -143,7 +145,7 @@ def test_each_of_three_hosts_takes_bursts_while_a_disk_is_repaired(engine, image
     with ExitStack() as stack:
         for host in hosts:
             stack.enter_context(unharmed(host))
-        for load, bucket in reversed([*zip(loads, names, strict=True)]):
+        for load, bucket in [*zip(loads, names, strict=True)][::-1][:count]:
             load.run(bucket)
         hosts[2].retry("trilith", "status")
         for bucket in ("default", "coded"):

@@ -74,7 +74,8 @@ def image_in(file):
         return json.load(archive.extractfile("manifest.json"))[0]["RepoTags"][0]
 
 
-@pytest.mark.parametrize("source", ["*.whl", "*-source.tar.gz", "git"])
+@pytest.mark.sample(every=2, rest="soak")
+@pytest.mark.parametrize("source", ["*.whl", "git", "*-source.tar.gz"])
 def test_a_python_package_stores_an_object(release, repository, folder, source):
     wanted = f"git+{repository.as_uri()}" if source == "git" else only(release, source)
     with online():
