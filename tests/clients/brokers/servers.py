@@ -27,8 +27,8 @@ USER, PASSWORD = "store", "p@ss/word:1"
 
 def certificate(folder, name):
     """Make NAME.pem: a certificate for 127.0.0.1 that is its own authority, and its key. Returns the certificate."""
-    line = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-days", "2"]
-    line += ["-subj", "/CN=store", "-addext", "subjectAltName=IP:127.0.0.1"]
+    line = ["req", "-x509", "-newkey", "rsa:2048", "-noenc", "-days", "2", "-subj", "/CN=store"]
+    line += ["-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]
     subprocess.run([program("openssl"), *line, *files], check=True, capture_output=True)
     (folder / f"{name}.pem").write_text((folder / f"{name}.crt").read_text() + (folder / f"{name}.key").read_text())
