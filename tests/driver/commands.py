@@ -30,6 +30,7 @@ def trilith(*words, code=0, input="", timeout_s=COMMAND_S, **options):
 
     Its exit code must be `code`, or one of a tuple of codes. With None, any exit code is right.
     """
+    time.sleep(getattr(options.get("server"), "typing_s", 0))
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with spawn(*words, text=True, **pipes | options) as process:
         try:

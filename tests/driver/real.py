@@ -5,7 +5,7 @@ import shutil
 import signal
 import socket
 import subprocess
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,6 +29,17 @@ NEEDED = pytest.mark.skipif(os.getuid() != 0 or shutil.which("ip") is None, reas
 
 CLIENT = 6
 """The number of the last namespace, which is for clients."""
+
+
+@contextmanager
+def connected_hosts(count):
+    """The namespaces from 1 to `count`. Skips the test if there can be none."""
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(namespaces.connected_hosts(count))
+        except Refused as error:
+            pytest.skip(error.message)
+        yield
 
 
 class Drive(NamedTuple):
@@ -118,11 +129,7 @@ class Mode:
 
     @cached_property
     def _numbers(self):
-        """Creates the namespaces. Skips the test if there can be none."""
-        try:
-            self._site.enter_context(namespaces.connected_hosts(CLIENT))
-        except Refused as error:
-            pytest.skip(error.message)
+        self._site.enter_context(connected_hosts(CLIENT))
         self.outside = RealServer(self._site, CLIENT)
         return iter(range(1, CLIENT))
 

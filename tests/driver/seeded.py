@@ -32,6 +32,12 @@ class SeededServer(Server):
         NETWORK.hosts[self.address] = self.host
         self.memory = self.new_drive("run")
 
+    @property
+    def typing_s(self):
+        """The pause before a command on a host that the scenario has set up itself. A real command needs this long to
+        start, and the cluster learns the effects of the previous command meanwhile."""
+        return 0 if self.command else 1
+
     def popen(self, line, **options):
         return Program(line, host=self.host, **options)
 

@@ -1,188 +1,149 @@
 """Hosts with drives and HTTPS, on which the commands of docs/recovery.md run as they are written."""
 
-import json
 import re
 import shlex
 import shutil
-import subprocess
-import sys
-from contextlib import ExitStack, contextmanager, suppress
-from datetime import UTC, datetime, timedelta
+import time
+from base64 import b64encode
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from hashlib import md5
+from http.client import HTTPException
 from pathlib import Path
 
-import botocore.config
-import botocore.session
-from botocore.exceptions import BotoCoreError, ClientError
-
-from tests.folders import short_folder
+from tests.driver import IS_SEEDED, trilith, wait
 from tests.load import load_in_threads
-from tests.patience import be_patient
-from tests.polling import block_until
-from tests.probe.hosts import JOIN_S, Hosts
-from tests.probe.namespaces import address_of, command_line, connected_hosts, entered, trilith
 from tests.seeded import random_bytes
 
 PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
 BUCKETS = ("plain", "coded", "secret", "locked", "kept")
-CLIENT = 4
 UP = "trilith up /srv/trilith --detach --disk /mnt/a --disk /mnt/b"
 
 
 def commands(title):
-    """The hosts and the commands of a section."""
+    """The numbers of the hosts and the commands of a section."""
     section = PAGE.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
     return [(int(host), line) for host, line in re.findall(r"^host(\d)\$ (.*)", section, re.MULTILINE)]
 
 
-class Site(Hosts):
-    """`written` has the body of each acknowledged write, and the time of its response."""
+class Operator:
+    """Types lines of the manual on three `hosts`, which have the numbers of the manual.
 
-    def __init__(self, folder, stack):
-        super().__init__(folder)
-        self.root, self.usb, self.stack = folder, folder / "usb", stack
+    `written` has the body of each acknowledged write, and the time of its response.
+    """
+
+    def __init__(self, site):
+        self.hosts, self.written, self._drives = dict(enumerate(site.hosts(3), 1)), {}, {}
+        self.usb = site.mode.root / "usb"
         self.usb.mkdir()
-        self.written, self.typed = {}, 0
 
     def drive(self, host, name):
-        if not (folder := self.root / f"{host}{name}").exists():
-            folder.mkdir()
-            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8g", "drive", folder], check=True)
-            self.stack.callback(subprocess.run, ["umount", "--lazy", folder], check=True)
-        return folder
+        if (host, name) not in self._drives:
+            self._drives[host, name] = self.hosts[host].new_drive(f"mnt-{name}", gib=8).folder
+        return self._drives[host, name]
 
     def words(self, host, line):
-        self.typed += 1
         line = re.sub(r"/mnt/(\w)", lambda found: str(self.drive(host, found[1])), line)
-        line = line.replace("/srv/trilith", str(self.folders[host])).replace("/media/usb", str(self.usb))
+        line = line.replace("/srv/trilith", str(self.hosts[host].folder)).replace("/media/usb", str(self.usb))
         return shlex.split(line)[1:]
 
     def type(self, host, line, *codes):
         """Run a line, answer its question with yes, and return all that it prints."""
-        done = trilith(host, *self.words(host, line), check=False, input="y\n", timeout_s=JOIN_S)
-        sys.stdout.write(f"host{host}$ {line}\n{done.stdout}{done.stderr}")
-        assert done.returncode in (codes or (0,))
-        return done.stdout + done.stderr
+        return trilith(*self.words(host, line), server=self.hosts[host], code=codes or 0, input="y\n")
 
     @contextmanager
-    def inviting(self, host, line, *, completed=True):
+    def inviting(self, host, line):
         """Yields a function that runs a `join` line with the token."""
-        with subprocess.Popen(
-            command_line(host, *self.words(host, line)), stdout=subprocess.PIPE, text=True
-        ) as process:
-            try:
-                token = process.stdout.readline().split()[-2]
-                yield lambda other, join, *codes: self.type(other, join.replace("TOKEN", token), *codes)
-                assert not completed or process.wait(JOIN_S) == 0
-            finally:
-                process.kill()
+        with self.hosts[host].invitation(*self.words(host, line)) as token:
+            yield lambda other, join, *codes: self.type(other, join.replace("TOKEN", token), *codes)
 
     def create(self, hosts, up=UP):
         """Start a cluster, and store objects in a bucket of each kind."""
         self.start(hosts, up)
         self._fill("4+2" if hosts == 3 else "2+2")
-        self.typed = 0
 
     def start(self, hosts, up=UP):
         """Start an empty cluster."""
-        own = f" --public-url https://{address_of(1)}:9000" + (f" --address {address_of(1)}" if hosts > 1 else "")
-        self.type(1, up.replace(" up ", " init ").replace(" --detach", "") + own)
-        be_patient(self.folders[1])
+        first = self.hosts[1]
+        own = ("--public-url", f"https://{first.address}:9000", *(("--address", first.address) if hosts > 1 else ()))
+        first.init(*self.words(1, up.replace(" --detach", ""))[2:], *own)
         self.type(1, up)
-        for name in ("cluster.key", "credentials.json", "tls/public-ca.pem"):
-            shutil.copy(self.folders[1] / name, self.usb)
+        self._key = first.root_key()
+        for name in ("cluster.key", "tls/public-ca.pem"):
+            shutil.copy(first.folder / name, self.usb)
         if hosts > 1:
             with self.inviting(1, f"trilith host add --count {hosts - 1} --dir /srv/trilith") as join:
                 for host in range(2, hosts + 1):
                     join(host, "trilith join TOKEN /srv/trilith --disk /mnt/a --disk /mnt/b")
 
     def s3(self, host):
-        """A client with the first root key, which trusts only the first authority."""
-        keys = json.loads((self.usb / "credentials.json").read_text())
-        client = botocore.session.get_session().create_client(
-            "s3",
-            "us-east-1",
-            endpoint_url=f"https://{address_of(host)}:9000",
-            verify=str(self.usb / "public-ca.pem"),
-            aws_access_key_id=keys["access_key"],
-            aws_secret_access_key=keys["secret_key"],
-            config=botocore.config.Config(retries={"total_max_attempts": 1}, proxies={}),
-        )
-        self.stack.callback(client.close)
-        return client
+        """The function that sends a request with the first root key. It trusts only the first authority."""
+        return self.hosts[host].https(self.usb / "public-ca.pem", self._key).s3
 
     def _fill(self, coding):
-        s3 = self.s3(1)
-        self.run(1, "bucket", "add", "coded", "--coded", coding)
-        for bucket in {*BUCKETS} - {"coded"}:
-            s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=bucket == "locked")
-        s3.put_object(Bucket="kept", Key="deleted", Body=(body := random_bytes(50_000)))
-        alias = re.search(r"\S+-s3alias", self.run(1, "bucket", "snapshot", "kept", "monday"))[0]
-        self.written[alias, "deleted"] = body, datetime.now(UTC)
-        s3.delete_object(Bucket="kept", Key="deleted")
+        s3, first = self.s3(1), self.hosts[1]
+        first.run("bucket", "add", "coded", "--coded", coding)
+        for bucket in sorted({*BUCKETS} - {"coded"}):
+            lock = {"x-amz-bucket-object-lock-enabled": "true"} if bucket == "locked" else {}
+            assert s3("PUT", f"/{bucket}", b"", lock).status == 200
+        body = random_bytes(50_000)
+        assert s3("PUT", "/kept/deleted", body).status == 200
+        alias = re.search(r"\S+-s3alias", first.run("bucket", "snapshot", "kept", "monday").stdout)[0]
+        self.written[alias, "deleted"] = body, time.time()
+        assert s3("DELETE", "/kept/deleted").status == 204
         for bucket in BUCKETS:
             for size in (100, 1_500_000):
-                self.put(s3, bucket, f"first-{size}", size)
+                assert self.put(1, bucket, f"first-{size}", size)
 
-    def put(self, s3, bucket, key, size):
-        until = datetime.now(UTC) + timedelta(days=1)
-        more = {
-            "secret": {"ServerSideEncryption": "AES256"},
-            "locked": {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": until},
-        }
-        s3.put_object(Bucket=bucket, Key=key, Body=(body := random_bytes(size)), **more.get(bucket, {}))
-        self.written[bucket, key] = body, datetime.now(UTC)
+    def put(self, host, bucket, key, size):
+        """Whether the write is acknowledged."""
+        body, until = random_bytes(size), datetime.fromtimestamp(time.time() + 86_400, UTC)
+        lock = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": f"{until:%FT%TZ}"}
+        headers = {"secret": {"x-amz-server-side-encryption": "AES256"}, "locked": lock}.get(bucket, {})
+        headers["content-md5"] = b64encode(md5(body).digest()).decode()
+        if is_stored := self.s3(host)("PUT", f"/{bucket}/{key}", body, headers).status == 200:
+            self.written[bucket, key] = body, time.time()
+        return is_stored
 
     @contextmanager
     def writing(self):
         """Write through host 1. The context begins when a complete mirror has the first objects."""
-        s3, before = self.s3(1), len(self.written)
+        before = len(self.written)
 
         def write(number):
-            with suppress(BotoCoreError, ClientError):
-                self.put(s3, BUCKETS[number % len(BUCKETS)], f"later-{number}", 20_000)
+            with suppress(OSError, HTTPException):
+                self.put(1, BUCKETS[number % len(BUCKETS)], f"later-{number}", 20_000)
 
         def is_mirrored():
-            with suppress(OSError):
-                whole = (one for one in self.root.glob("1?/mirrors/*") if one.suffix != ".partial")
-                return any(b"later-" in (one / "base").read_bytes() for one in whole)
+            mirrors = self.hosts[1].folder.parent.glob("mnt-?/mirrors/*")
+            return any(b"later-" in (one / "base").read_bytes() for one in mirrors if one.suffix != ".partial")
 
-        with load_in_threads(write, pause_s=0.05):
-            block_until(lambda: len(self.written) > before + 20 and is_mirrored())
+        with load_in_threads(write, pause_s=0.3 if IS_SEEDED else 0.05):
+            wait(lambda: len(self.written) > before + 20 and is_mirrored(), retried=(OSError,), timeout_s=240)
             yield
 
     def lose_system_drives(self, *hosts):
         for host in hosts:
-            self.lose(host)
+            self.hosts[host].lose()
         for host in hosts:
-            self.folders[host].rename(self.root / f"dead-{host}")
+            self.hosts[host].drives[0].erase()
 
-    def compare(self, s3, report, *, but=()):
+    def compare(self, host, report, *, but=()):
         """Check that all is equal, except for what the report has warned of."""
-        until = datetime.fromisoformat(re.search(r"Changes after (\S+) are lost", report)[1]) if report else None
-        missing = 0
+        until = report and datetime.fromisoformat(re.search(r"Changes after (\S+) are lost", report)[1]).timestamp()
+        s3 = self.s3(host)
         for (bucket, key), (body, acknowledged) in self.written.items():
             if (bucket, key) in but:
                 continue
-            if s3.list_objects_v2(Bucket=bucket, Prefix=key).get("Contents", [{}])[0].get("Key") != key:
-                assert until is not None, key
-                assert acknowledged > until - timedelta(seconds=0.1), key  # state time only approaches the wall clock
+            listing = s3("GET", f"/{bucket}?list-type=2&prefix={key}")
+            assert listing.status == 200, listing
+            if listing.texts("Contents")[:1] != [key]:
+                assert until, key
+                assert acknowledged > until - 0.1, key  # state time only approaches the wall clock
                 assert key.startswith("later-")
-                missing += 1
                 continue
-            found = block_until(lambda: s3.get_object(Bucket=bucket, Key=key), retried=(ClientError,))  # noqa: B023
-            assert found["Body"].read() == body
-            assert ("ServerSideEncryption" in found) == (bucket == "secret")
-            assert found.get("ObjectLockMode") == ("COMPLIANCE" if bucket == "locked" else None)
-        sys.stdout.write(f"{self.typed} commands; {missing} of {len(self.written)} missing; {len(but)} unreadable\n")
-
-
-@contextmanager
-def site():
-    """Three hosts. The test runs on a fourth."""
-    with short_folder() as folder, connected_hosts(CLIENT), entered(CLIENT), ExitStack() as stack:
-        made = Site(folder, stack)
-        try:
-            yield made
-        finally:
-            for host in (1, 2, 3):
-                made.lose(host)
+            found = wait(partial(s3, "GET", f"/{bucket}/{key}"), lambda found: found.status == 200)
+            assert found.body == body
+            assert ("x-amz-server-side-encryption" in found.headers) == (bucket == "secret")
+            assert found.headers.get("x-amz-object-lock-mode") == ("COMPLIANCE" if bucket == "locked" else None)

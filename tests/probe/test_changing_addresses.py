@@ -1,227 +1,179 @@
-"""Hosts with HTTPS get other addresses, or a full system drive, while a client writes. Each host is a network
-namespace. The operator types only what the program or the manual says."""
+"""Hosts with HTTPS get other addresses, or a full system drive, while a client writes. The operator types only what the
+program or the manual says."""
 
-import json
 import re
 import shlex
 import shutil
-import subprocess
-from contextlib import ExitStack, closing, suppress
+from base64 import b64encode
+from hashlib import md5
+from http.client import HTTPException
 from pathlib import Path
 from random import Random
 
-import botocore.session
 import pytest
-from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
 
 from api.host_sync.registration import own_gate
 from cluster.config import FILE_NAME, load
 from cluster.local.hosts import ADDRESS_FILE
-from tests.folders import short_folder
+from tests.driver import NEEDED, join, trilith, wait
 from tests.load import load_in_threads
-from tests.patience import be_patient
-from tests.polling import block_until
-from tests.probe.hosts import JOIN_S, OK_S, Hosts
-from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, ip, name_of, trilith
 from tests.replicas import replicas_below
 
-pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
+pytestmark = pytest.mark.probe
 
 MANUAL = Path(__file__).parents[2] / "docs/changing-hosts.md"
 BUCKETS = ("coded", "encrypted", "locked", "snapshotted")
-CLIENT = 5
 
 
 def content(key):
     return Random(key).randbytes(300_000 if key.startswith("coded") else 6000)
 
 
-class Site(Hosts):
-    def __init__(self, folder):
-        super().__init__(folder)
-        self.addresses, self.acknowledged, self.refused = {}, [], []
-        self._session, self._clients = botocore.session.get_session(), {}
-        self.cleanup = ExitStack()
+class Client:
+    """Forms a cluster of these hosts with a bucket of each kind, and writes through the first three."""
 
-    def form(self, *others, grown=False):
-        public = ("--address", address_of(1), "--public-url", f"https://{address_of(1)}:9000")
-        trilith(1, "init", str(self.folders[1]), "--members", "1", "--chunkds", "3", *(() if grown else public))
-        be_patient(self.folders[1])
-        self.up(1)
-        with self.invitation("--count", str(len(others)), *(public if grown else ())) as token:
-            for host in others:
-                trilith(host, "join", token, str(self.folders[host]), timeout_s=JOIN_S)
-        self.addresses = {host: address_of(host) for host in (1, *others)}
-        self.wait_ok(1)
+    def __init__(self, servers, *, grown=False):
+        self._servers, self.acknowledged, self.refused = servers, [], []
+        first, *others = servers
+        public = ("--address", first.address, "--public-url", f"https://{first.address}:9000")
+        first.init("--members", "1", "--chunkds", "3", *(() if grown else public))
+        first.up()
+        with first.invitation("node", "invite", "--count", len(others), *(public if grown else ())) as token:
+            for server in others:
+                join(token, server, options=())
+        first.wait_ok()
         for bucket in BUCKETS:
-            self.call(1, "create_bucket", Bucket=bucket)
-        self.run(1, "bucket", "set", "coded", "--coded", "2+1")
-        self.run(1, "lock", "enable", "locked", "--days", "1", "--yes")
+            assert self._call(0, "PUT", f"/{bucket}").status == 200
+        first.run("bucket", "set", "coded", "--coded", "2+1")
+        first.run("lock", "enable", "locked", "--days", "1", "--yes")
         for number in range(3 * len(BUCKETS)):
             self.write(number, "first")
-        self.run(1, "bucket", "snapshot", "snapshotted", "before")
+        first.run("bucket", "snapshot", "snapshotted", "before")
 
-    def up(self, host, *options):
-        return trilith(host, "up", str(self.folders[host]), "--detach", *options, check=False)
-
-    def follow(self, host, command):
-        done = trilith(host, *shlex.split(command)[1:], check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout + done.stderr
-
-    def readdress(self, host, address):
-        ip("-n", name_of(host), "address", "flush", "dev", "lan")
-        ip("-n", name_of(host), "address", "add", f"{address}/24", "dev", "lan")
-        self.addresses[host] = address
-
-    def call(self, host, operation, **arguments):
-        if (url := f"https://{self.addresses[host]}:9000") not in self._clients:
-            keys = json.loads((self.folders[1] / "credentials.json").read_text())
-            client = self._session.create_client(
-                "s3",
-                "us-east-1",
-                endpoint_url=url,
-                aws_access_key_id=keys["access_key"],
-                aws_secret_access_key=keys["secret_key"],
-                verify=str(self.folders[1] / "tls/public-ca.pem"),
-                config=Config(retries={"total_max_attempts": 1}, proxies={}, connect_timeout=3, read_timeout=30),
-            )
-            self._clients[url] = self.cleanup.enter_context(closing(client))
-        with entered(CLIENT):
-            return getattr(self._clients[url], operation)(**arguments)
+    def _call(self, place, *request):
+        first = self._servers[0]
+        return (
+            self._servers[place].https(first.folder / "tls/public-ca.pem", first.root_key()).s3(*request, timeout_s=30)
+        )
 
     def write(self, number, prefix="load"):
-        bucket, host = BUCKETS[number % len(BUCKETS)], number % 3 + 1
-        key, options = (
-            f"{bucket}-{prefix}-{number}",
-            {"ServerSideEncryption": "AES256"} if bucket == "encrypted" else {},
-        )
+        bucket = BUCKETS[number % len(BUCKETS)]
+        body = content(key := f"{bucket}-{prefix}-{number}")
+        headers = {"content-md5": b64encode(md5(body).digest()).decode()}
+        headers |= {"x-amz-server-side-encryption": "AES256"} if bucket == "encrypted" else {}
         try:
-            self.call(host, "put_object", Bucket=bucket, Key=key, Body=content(key), **options)
-            self.acknowledged.append((bucket, key))
-        except (BotoCoreError, ClientError) as error:
-            self.refused.append(str(error))
+            response = self._call(number % 3, "PUT", f"/{bucket}/{key}", body, headers)
+        except (OSError, HTTPException) as error:
+            self.refused.append(error)
+        else:
+            self.acknowledged.append((bucket, key)) if response.status == 200 else self.refused.append(response)
 
     def wait_writes(self):
         goal = len(self.acknowledged) + 12
-        block_until(lambda: len(self.acknowledged) >= goal, timeout_s=OK_S)
-
-    def replicas(self):
-        return {replica for folder in self.folders.values() for replica in replicas_below(folder)}
-
-    def assert_known_everywhere(self):
-        wanted = {*self.addresses.values()}
-
-        def view(host):
-            found, config = self.status(host), load(self.folders[host] / FILE_NAME)
-            if "error" in found:  # an API process restarts for a new public URL
-                return found
-            names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
-            names |= {entry.host for entry in own_gate(config).current().active}
-            return found["reasons"], names, config.s3.public_url
-
-        expected = [], wanted, f"https://{self.addresses[1]}:9000"
-        for host in self.addresses:
-            block_until(lambda host=host: view(host), lambda found: found == expected, timeout_s=OK_S)
+        wait(lambda: len(self.acknowledged) >= goal, timeout_s=180)
 
     def assert_nothing_lost(self):
-        def read(number, bucket, key):
-            with suppress(BotoCoreError):
-                return self.call(number % len(self.addresses) + 1, "get_object", Bucket=bucket, Key=key)["Body"].read()
-            return None
-
         assert {bucket for bucket, _ in self.acknowledged} == {*BUCKETS}
         for number, (bucket, key) in enumerate(self.acknowledged):
-            assert block_until(lambda: read(number, bucket, key)) == content(key)  # noqa: B023
-        assert self.call(1, "head_object", Bucket="locked", Key="locked-first-2")["ObjectLockMode"]
-        changed = self.run(1, "bucket", "diff", "snapshotted", "before")
+            request = number % len(self._servers), "GET", f"/{bucket}/{key}"
+            assert wait(lambda: self._call(*request), retried=(OSError, HTTPException)).body == content(key)  # noqa: B023
+        assert self._call(0, "HEAD", "/locked/locked-first-2").headers["x-amz-object-lock-mode"]
+        changed = self._servers[0].run("bucket", "diff", "snapshotted", "before").stdout
         assert ("-load-" in changed, "-first-" in changed) == (True, False)
-        print(f"{len(self.acknowledged)} acknowledged writes, none missing; {len(self.refused)} failed")  # noqa: T201
 
 
-@pytest.fixture
-def site():
-    with short_folder() as folder, connected_hosts(CLIENT), (made := Site(folder)).cleanup:
-        ip("-n", name_of(CLIENT), "address", "add", "10.1.0.5/24", "dev", "lan")
-        try:
-            yield made
-        finally:
-            for host, there in made.folders.items():
-                if there.exists():
-                    trilith(host, "down", str(there), check=False)
+def assert_known_everywhere(servers):
+    def view(server):
+        found, config = server.status(), load(server.folder / FILE_NAME)
+        if found["state"] == "silent":  # an API process restarts for a new public URL
+            return found
+        names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
+        names |= {entry.host for entry in own_gate(config).current().active}
+        return found["reasons"], names, config.s3.public_url
+
+    expected = [], {server.address for server in servers}, f"https://{servers[0].address}:9000"
+    for server in servers:
+        wait(lambda server=server: view(server), lambda found: found == expected, timeout_s=180)
 
 
+def follow(server, command):
+    return trilith(*shlex.split(command)[1:], server=server)
+
+
+@NEEDED
+@pytest.mark.long
 def test_one_printed_command_moves_a_host_and_the_manual_moves_all(site):
-    site.form(2, 3)
-    site.wait_ok(1)
-    files = site.replicas()
-    with load_in_threads(site.write, pause_s=0.3):
-        site.lose(1)
-        site.readdress(1, "10.99.0.11")
-        site.wait_writes()
-        site.lose(3)  # the majority that stores the address needs the member that has moved
-        [command] = re.findall(r"`(\S+ up .*--address.*?)`", site.up(1).stderr)
-        assert "--address 10.99.0.11" in trilith(1, "status", str(site.folders[1]), check=False).stdout
-        for wrong in ("10.99.0.111", address_of(2), "127.0.0.1"):
-            assert "BadAddress" in site.up(1, "--address", wrong).stderr
-        assert not (site.folders[1] / ADDRESS_FILE).exists()
-        assert "is ready" in site.follow(1, command)
-        site.up(3)
-        site.assert_known_everywhere()
-        site.wait_writes()
+    def replicas():
+        return {replica for server in servers for replica in replicas_below(server.folder)}
 
-        site.lose(2)  # the others keep running
-        for host in (1, 2, 3):
-            site.readdress(host, f"10.1.0.{host}")
-        for host, line in re.findall(r"host(\d)\$ (.*--peer.*)", MANUAL.read_text()):
-            site.follow(int(host), line.replace("/srv/trilith", str(site.folders[int(host)])))
-        site.assert_known_everywhere()
-        site.wait_writes()
-    site.assert_nothing_lost()
-    assert set() < files <= site.replicas()
+    one, two, three = servers = site.hosts(3)
+    client, network = Client(servers), one.address.rpartition(".")[0]
+    one.wait_ok()
+    files = replicas()
+    with load_in_threads(client.write, pause_s=0.3):
+        one.lose()
+        one.readdress(f"{network}.51")
+        client.wait_writes()
+        three.lose()  # the majority that stores the address needs the member that has moved
+        [command] = re.findall(r"`(\S+ up .*--address.*?)`", one.up(code=None).stderr)
+        assert f"--address {one.address}" in one.run("status", one.folder, code=None).stdout
+        for wrong in (f"{network}.111", two.address, "127.0.0.1"):
+            assert "BadAddress" in one.up("--address", wrong, code=None).stderr
+        assert not (one.folder / ADDRESS_FILE).exists()
+        assert "is ready" in follow(one, command)
+        three.up(code=None)
+        assert_known_everywhere(servers)
+        client.wait_writes()
+
+        two.lose()  # the others keep running
+        for number, server in enumerate(servers, 1):
+            server.readdress(f"10.1.0.{number}")
+        for number, line in re.findall(r"host(\d)\$ (.*--peer.*)", MANUAL.read_text()):
+            follow(server := servers[int(number) - 1], line.replace("/srv/trilith", str(server.folder)))
+        assert_known_everywhere(servers)
+        client.wait_writes()
+    client.assert_nothing_lost()
+    assert set() < files <= replicas()
 
 
+@pytest.mark.simulated
 def test_a_grown_cluster_and_a_host_without_a_member_move_despite_a_kill_and_a_wrong_peer(site):
-    site.form(2, 3, 4, grown=True)
-    shutil.copytree(site.folders[4], site.folders[CLIENT], ignore=shutil.ignore_patterns("run", "space-*", "packs"))
-    assert "HostResponds" in site.up(CLIENT, "--address", address_of(CLIENT)).stderr
-    with load_in_threads(site.write, pause_s=0.3):
-        for host in (1, 2, 3, 4):
-            site.lose(host)
-            site.readdress(host, f"10.1.0.{host}")
-        assert "--peer ADDRESS" in site.up(1, "--address", "10.1.0.1", "--peer", "10.1.0.99").stderr
-        site.lose(1)
-        for host in (1, 2, 3, 4):
-            done = site.up(host, "--address", f"10.1.0.{host}", *(f"--peer=10.1.0.{peer}" for peer in (1, 2, 3)))
-            assert done.returncode == 0, done.stderr
-        site.assert_known_everywhere()
-        for host in (1, 2, 3, 4):
-            site.lose(host)
-        for host in (4, 3, 2, 1):
-            site.up(host)
-        site.assert_known_everywhere()
-        site.wait_writes()
-    site.assert_nothing_lost()
+    *servers, twin = site.hosts(5)
+    client, one = Client(servers, grown=True), servers[0]
+    left_out = shutil.ignore_patterns("run", "space-*", "packs")
+    shutil.copytree(servers[3].folder, twin.folder, ignore=left_out, dirs_exist_ok=True)
+    assert "HostResponds" in twin.up("--address", twin.address, code=None).stderr
+    with load_in_threads(client.write, pause_s=1):
+        for number, server in enumerate(servers, 1):
+            server.lose()
+            server.readdress(f"10.1.0.{number}")
+        assert "--peer ADDRESS" in one.up("--address", one.address, "--peer", "10.1.0.99", code=None).stderr
+        one.lose()
+        for server in servers:
+            server.up("--address", server.address, *(f"--peer={peer.address}" for peer in servers[:3]))
+        assert_known_everywhere(servers)
+        for server in servers:
+            server.lose()
+        for server in reversed(servers):
+            server.up(code=None)
+        assert_known_everywhere(servers)
+        client.wait_writes()
+    client.assert_nothing_lost()
 
 
+@pytest.mark.simulated
 def test_the_full_system_drive_of_the_leader_fails_no_write(site):
-    (folder := site.folders[1]).mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3g,mode=700", "none", folder], check=True)
-    site.cleanup.callback(subprocess.run, ["umount", "--lazy", folder], check=True)
-    site.form(2, 3)
-    with load_in_threads(site.write, pause_s=0.1):
-        subprocess.run(
-            ["mount", "-o", f"remount,size={shutil.disk_usage(folder).used + (8 << 20)}", folder], check=True
-        )
-        with pytest.raises(OSError, match="No space"):
-            (folder / "ballast").write_bytes(bytes(64 << 20))
-        found = block_until(lambda: site.status(1), lambda found: found["leader"] in ("meta-2", "meta-3"))
-        [blamed] = [one["text"] for one in found["findings"] if one["subject"] == "members"]
-        assert (found["state"], blamed.startswith(f"meta-1: the drive of {folder}/meta-1 has")) == ("degraded", True)
+    one, two, _ = site.hosts(3)
+    client, [drive] = Client(site.servers), one.drives
+    with load_in_threads(client.write, pause_s=0.1):
+        free_bytes, drive.free_bytes = drive.free_bytes, 0
+        found = wait(one.status, lambda found: found["leader"] in ("meta-2", "meta-3"))
+        [blamed] = [finding["text"] for finding in found["findings"] if finding["subject"] == "members"]
+        assert found["state"] == "degraded"
+        assert blamed.startswith(f"meta-1: the drive of {one.folder}/meta-1 has")
         for _ in range(5):
-            site.wait_writes()
-        subprocess.run(["mount", "-o", "remount,size=3g", folder], check=True)
-        site.wait_ok(2)
-    assert site.refused == []
-    site.assert_nothing_lost()
+            client.wait_writes()
+        drive.free_bytes = free_bytes
+        two.wait_ok()
+    assert client.refused == []
+    client.assert_nothing_lost()

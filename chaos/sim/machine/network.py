@@ -118,7 +118,7 @@ class End:
             if not (listeners := NETWORK.listeners.get(_place(host, name))):
                 other._transmit(self.host, partial(self.fail, errno.ECONNREFUSED))
                 return
-            listener = WORLD.random.choice(listeners)
+            listener = WORLD.random.choice(_best_for(name, listeners))
             assert listener.arrivals is not None
             other.name, other.peer = name, self
             other._transmit(self.host, partial(establish, other))
@@ -252,3 +252,9 @@ def open_pair(flags: int = 0) -> tuple[int, int]:
 
 def _place(host: Host, name: Any) -> tuple[Host, str | int]:
     return host, name if isinstance(name, str) else name[1]
+
+
+def _best_for(name: Any, listeners: list[End]) -> list[End]:
+    """Of the listeners on a port, those with the wanted address come first, and then those with all addresses."""
+    exact, everywhere = ([one for one in listeners if one.name[0] == wanted] for wanted in (name[0], "0.0.0.0"))  # noqa: S104
+    return exact or everywhere or listeners

@@ -31,6 +31,8 @@ MEMORY_PAGES = 2 << 20
 on_line: list[Callable[[str], None]] = []
 """These functions get each line that a program prints, in the thread that prints it."""
 
+_output_files: dict[Process, Any] = {}  # the children of these processes inherit their standard output
+
 
 class Program:
     """As `subprocess.Popen`, for `python -m MODULE`. The program gets input only from `communicate`. With a
@@ -51,7 +53,10 @@ class Program:
             self.process.group = self.pid
         self.send_signal = partial(WORLD.send_signal, self.process)
         self.terminate, self.kill = (partial(self.send_signal, one) for one in (signal.SIGTERM, signal.SIGKILL))
-        self._stdout = self._stderr = self._stream(options.get("stdout"), self._captured[0])
+        output: Any = options.get("stdout") or _output_files.get(WORLD.process)
+        if hasattr(output, "fileno"):
+            output = _output_files[self.process] = io.FileIO(posix.dup(output.fileno()), "w", closefd=False)
+        self._stdout = self._stderr = self._stream(output, self._captured[0])
         if options.get("stderr") is None and "--node" in WORLD.process.name:  # a role's child inherits its log
             self._stderr = cast(io.TextIOWrapper, sys.stderr)
         elif options.get("stderr") != subprocess.STDOUT:

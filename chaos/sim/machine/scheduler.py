@@ -19,7 +19,7 @@ from random import Random
 from typing import Any
 
 EPOCH_S = 1_767_225_600
-"""Virtual time begins on 1 January 2026. OpenSSL checks certificates by the real clock, so this must be in the past."""
+"""Virtual time begins on 1 January 2026."""
 
 _FIRST_PID = 5_000_000  # above the highest pid of Linux
 

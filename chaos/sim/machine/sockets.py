@@ -19,6 +19,7 @@ from chaos.sim.machine.scheduler import WORLD, Host, replace
 
 _LOCAL = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
 _getaddrinfo = socket.getaddrinfo
+_wrap_bio = ssl.SSLContext.wrap_bio
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 
 
@@ -178,11 +179,10 @@ class Socket:
 
 
 class SecureSocket(Socket):
-    """As `ssl.SSLSocket`, for a client. It ignores the dates of certificates, because OpenSSL has the real clock."""
+    """As `ssl.SSLSocket`, for a client."""
 
     def __init__(self, context: ssl.SSLContext, plain: Socket, server_hostname: str | None = None) -> None:
         super().__init__(fileno=plain.detach())
-        context.verify_flags |= _NO_CHECK_TIME
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
         self.getpeercert, self.get_unverified_chain = self._tls.getpeercert, self._tls.get_unverified_chain
@@ -228,6 +228,12 @@ class Poll:
         return [(fd, select.POLLIN) for fd in self._fds if fd not in NETWORK.ends or NETWORK.ends[fd].is_readable()]
 
 
+def _without_dates(context: ssl.SSLContext, *given: Any, **named: Any) -> ssl.SSLObject:
+    """OpenSSL would check the dates of certificates by the real clock."""
+    context.verify_flags |= _NO_CHECK_TIME
+    return _wrap_bio(context, *given, **named)
+
+
 def _resolve(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
     host = "127.0.0.1" if host in ("localhost", b"localhost") else host
     return _getaddrinfo(host, port, family, type, proto, flags | socket.AI_NUMERICHOST)
@@ -258,7 +264,7 @@ def install() -> None:
         **dict.fromkeys(("gethostname", "getfqdn"), lambda: WORLD.process.host.name),
     )
     replace(ssl, SSLSocket=SecureSocket)
-    replace(ssl.SSLContext, wrap_socket=partialmethod(SecureSocket))
+    replace(ssl.SSLContext, wrap_bio=_without_dates, wrap_socket=partialmethod(SecureSocket))
     replace(select, poll=Poll)
     replace(
         os,
