@@ -20,17 +20,18 @@ from random import Random
 
 import pytest
 
+from chaos.harness.namespaces import address_of, entered, name_of
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
 from cluster.ports import free_ports
 from metaraft.protocol.model import CODED_BYTES_MIN
 from metaraft.rows.schema import LEVEL
-from tests.driver import Http, trilith
+from tests.driver import NEEDED, Http, trilith
+from tests.driver.real import connected_hosts
 from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
-from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 from tests.stored.make import IN_EUROPE
 from tests.stored.releases import CHECKOUT, RELEASES, extract_source
 from trilith import __version__
@@ -51,6 +52,9 @@ CLIENT_HOST = 4
 CLIENTS = 4
 ATTEMPTS = 5
 """The default of rclone is 10, of the AWS SDKs 3 to 5."""
+
+START_S = 240
+"""Ten processes compile the source of a release at the same time."""
 
 BETWEEN = 50
 """Requests that end between two steps."""
@@ -150,13 +154,13 @@ def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterat
             held.enter_context(connected_hosts(CLIENT_HOST))
             held.enter_context(entered(CLIENT_HOST))
         file.write_text(text)
-        if request.node.get_closest_marker("guarantee"):
+        if not request.node.get_closest_marker("soak"):  # the checks share their machine
             be_patient(folder)
         made = Roles(folder)
         held.callback(made.end)
         for host in HOSTS:
             start(made, host, release)
-        made.wait_cluster_ready()
+        made.wait_cluster_ready(timeout_s=START_S)
         assert nodes_running(made, release) == set(made.processes)
         yield made
 
@@ -301,8 +305,8 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
             exchange_chunks(roles, host)
             start(roles, host, CHECKOUT)
             for name in nodes_of(host):
-                roles.wait_ready(name)
-            roles.wait_cluster_ready()
+                roles.wait_ready(name, timeout_s=START_S)
+            roles.wait_cluster_ready(timeout_s=START_S)
             if former_level >= 2:
                 exchange_rows_of_level_2(roles, host)
             if former_level >= 3:
