@@ -1,6 +1,5 @@
 """Giving a disk to a restored cluster: it keeps its id and chunks, and gets back those deleted recently."""
 
-import os
 from pathlib import Path
 from random import Random
 
@@ -10,7 +9,6 @@ from chunkd.adopt import Adopted, adopt, look
 from chunkd.protocol.chunk_format import name_chunk
 from chunkd.store import layout
 from chunkd.store.store import Store
-from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
@@ -149,18 +147,3 @@ def test_after_a_power_cut_at_any_step_adopting_again_succeeds(tmp_path: Path, *
             assert step > 5
             return
     raise AssertionError(f"there are more than {STEPS_MAX} steps")
-
-
-def test_a_disk_is_described_and_adopted_or_the_error_says_why_not(tmp_path: Path) -> None:
-    disk = tmp_path / "disk"
-    layout.prepare(disk, CLUSTER, DISK)
-    assert look(disk) == Adopted(disk_id=DISK, cluster_id=CLUSTER, chunks=0, taken_back=0)
-    adopt(disk, NEW)
-    assert layout.read_format(disk).cluster_id == NEW
-    lock = lock_folder(disk)
-    with pytest.raises(Refused) as in_use:
-        adopt(disk, "third")
-    os.close(lock)
-    with pytest.raises(Refused) as absent:
-        look(tmp_path / "none")
-    assert (in_use.value.code, absent.value.code) == ("DiskInUse", "NoDisk")

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import trio
 
@@ -16,7 +17,11 @@ from cluster.config import FILE_NAME, FORMAT, Config, MemberConfig, dump, load
 from cluster.identity import NodeIdentity, load_identity
 from cluster.limits import MIB, Limits, Timings
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.messages import MemberStatus
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost
@@ -81,6 +86,30 @@ async def client_of(config: Config, name: str = "api-1") -> AsyncIterator[MetaCl
 def soon(seconds: float = PATIENCE_S) -> float:
     """A deadline."""
     return trio.current_time() + seconds
+
+
+def new_bucket(name: str) -> CreateBucket:
+    """The command that creates a bucket."""
+    return CreateBucket(name, "owner", Replicated(3))
+
+
+async def bucket_names(client: MetaClient) -> list[str]:
+    """All buckets, page by page."""
+    names: list[str] = []
+    more = True
+    while more:
+        found = await client.read(ListBuckets(after=names[-1] if names else ""), deadline=soon())
+        assert isinstance(found, BucketsFound)
+        names += [bucket.name for bucket in found.buckets]
+        more = found.more
+    return names
+
+
+async def led_by(client: MetaClient) -> int:
+    """The leader, after a commit through it."""
+    await client.commit(Touch(), deadline=soon())
+    assert client.leader is not None
+    return client.leader
 
 
 def equal_rows(found: list[MemberStatus]) -> bool:
@@ -162,6 +191,14 @@ async def members_of(config: Config) -> AsyncIterator[tuple[Members, MetaClient]
         async with client_of(config) as client:
             yield members, client
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def running_members(**options: Any) -> AsyncIterator[tuple[Members, MetaClient]]:
+    """The same for a new cluster, with the options of `cluster_folder`."""
+    with cluster_folder(**options) as config:
+        async with members_of(config) as running:
+            yield running
 
 
 class Processes:

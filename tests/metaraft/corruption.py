@@ -15,13 +15,13 @@ from metaraft.rows.schema import APPLIED_KEY, STATE_KEY, State
 
 def alter_row(store: Path, key: bytes, change: Callable[[bytes], bytes]) -> None:
     """Give a row of a closed database other content with a valid checksum, which no read of it can detect."""
-    with _writing(store) as txn:
+    with writing(store) as txn:
         txn.put(key, seal(key, change(unseal(key, _get(txn, key)))))
 
 
 def flip_row(store: Path, key: bytes) -> None:
     """Give a row of a closed database other content under its old checksum."""
-    with _writing(store) as txn:
+    with writing(store) as txn:
         stored = _get(txn, key)
         txn.put(key, stored[:-1] + bytes([stored[-1] ^ 1]))
 
@@ -29,7 +29,7 @@ def flip_row(store: Path, key: bytes) -> None:
 def miscount_users(store: Path) -> None:
     """The effect of a command that was applied differently here: a row of other content, and a set hash that includes
     it."""
-    with _writing(store) as txn:
+    with writing(store) as txn:
         state = msgspec.msgpack.decode(unseal(STATE_KEY, _get(txn, STATE_KEY)), type=State)
         state.users += 1
         index, set_hash, *others = msgspec.msgpack.decode(unseal(APPLIED_KEY, _get(txn, APPLIED_KEY)))
@@ -39,7 +39,8 @@ def miscount_users(store: Path) -> None:
 
 
 @contextmanager
-def _writing(store: Path) -> "Iterator[lmdb.Transaction[bytes]]":
+def writing(store: Path) -> "Iterator[lmdb.Transaction[bytes]]":
+    """A write transaction of LMDB itself on a closed database."""
     opened = lmdb.open(str(store), map_size=64 * MIB, lib_version=LMDB_MAJOR, create=False)
     with opened as env, env.begin(write=True) as txn:
         yield txn

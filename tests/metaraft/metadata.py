@@ -95,6 +95,17 @@ def ask(rows: Reader, query: Query, *, space: int = DEFAULT_SPACE, rows_max: int
     return _QUERY_RESULT.decode(dispatch.run_query(rows, encode(QueryRequest(space, query)), rows_max).encoded)
 
 
+def error_of(result: Result | QueryResult) -> tuple[str, str]:
+    """The kind and the code of a result that must be an error."""
+    assert isinstance(result, Failed), result
+    return result.kind, result.code
+
+
+def error_code(result: Result | QueryResult) -> str:
+    """The code of a result that must be an error."""
+    return error_of(result)[1]
+
+
 def put(
     key: str, data: bytes = b"data", *, bucket: str = "b", bucket_id: int = 1, owner: str = "", condition: object = None
 ) -> PutObject:

@@ -1,6 +1,6 @@
-"""The states in which a power cut can leave a disk in memory."""
+"""The states in which a power cut can leave a disk in memory, and the moments at which it can happen."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from chaos.sim.cluster.disk import Keep, MemoryDisk
 
@@ -40,3 +40,20 @@ def cuts(disk: MemoryDisk) -> Iterator[MemoryDisk]:
             kept = [length if at == one else 0 for at, length in enumerate(lengths)]
             yield disk.power_cut(keeping(lost), names_kept)
             yield disk.power_cut(keeping(kept), names_kept)
+
+
+def moments(
+    act: Callable[[], object], disk: MemoryDisk, synced: Callable[[], int] = lambda: 0
+) -> list[tuple[MemoryDisk, int]]:
+    """Copies of the disk, and how much was durable, before each call that changes it and at the end."""
+    seen: list[tuple[MemoryDisk, int]] = []
+
+    def note(name: str) -> None:
+        if name != "read":
+            seen.append((disk.copy(), synced()))
+
+    disk.on_call = note
+    act()
+    disk.on_call = lambda name: None
+    seen.append((disk.copy(), synced()))
+    return seen

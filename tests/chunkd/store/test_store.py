@@ -1,7 +1,8 @@
 """The chunk store on a healthy disk: what it acknowledges and refuses, also with concurrent callers."""
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
 from chunkd.store.layout import prepare, read_format
 from chunkd.store.seen_revisions import Name
+from chunkd.store.store import Store
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
@@ -16,6 +18,13 @@ from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
 from tests.disk import FaultyDisk
 from tests.seeded import random_bytes
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    """An empty store, in the folder `disk` of `tmp_path`."""
+    with closing(open_disk(tmp_path)) as made:
+        yield made
 
 
 @pytest.mark.parametrize("size", [1, BLOCK_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
@@ -66,8 +75,7 @@ def test_an_existing_replica_is_synced_and_read_in_full_before_it_counts(tmp_pat
 
 
 @pytest.mark.parametrize("damage", ["flip", "header", "short", "long", "empty"])
-def test_a_put_replaces_a_corrupt_replica(tmp_path: Path, damage: str) -> None:
-    store = open_disk(tmp_path)
+def test_a_put_replaces_a_corrupt_replica(store: Store, tmp_path: Path, damage: str) -> None:
     data = random_bytes(200_000)
     name = put(store, data)
     path = file_of(tmp_path, name)
@@ -76,7 +84,6 @@ def test_a_put_replaces_a_corrupt_replica(tmp_path: Path, damage: str) -> None:
     assert read(store, name) == data
     assert (store.count, store.quarantined()) == (1, [])
     assert list((tmp_path / "disk" / "quarantine").iterdir()) == []
-    store.close()
 
 
 @pytest.mark.parametrize("damage", ["flip", "header", "short", "long", "empty"])
@@ -125,17 +132,14 @@ def test_a_repaired_replica_is_not_bad_again_if_its_file_in_quarantine_returns(t
     store.close()
 
 
-def test_a_report_of_a_valid_or_missing_replica_changes_nothing(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_a_report_of_a_valid_or_missing_replica_changes_nothing(store: Store) -> None:
     name = put(store, b"good")
     assert store.report(name) == "good"
     assert store.report((1, bytes(32))) == "missing"
     assert (store.count, store.quarantined()) == (1, [])
-    store.close()
 
 
-def test_two_swapped_files_are_both_corrupt(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_two_swapped_files_are_both_corrupt(store: Store, tmp_path: Path) -> None:
     names = [put(store, random_bytes(1000)) for _ in range(2)]
     first, second = (file_of(tmp_path, name) for name in names)
     contents = first.read_bytes(), second.read_bytes()
@@ -145,11 +149,9 @@ def test_two_swapped_files_are_both_corrupt(tmp_path: Path) -> None:
         with pytest.raises(Corrupt):
             store.open_chunk(name)
         assert store.report(name) == "bad"
-    store.close()
 
 
-def test_wrong_bytes_are_refused_and_leave_no_file(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_wrong_bytes_are_refused_and_leave_no_file(store: Store, tmp_path: Path) -> None:
     data = bytearray(random_bytes(3 * BLOCK_BYTES))
     chunk_id, hashes = name_chunk(data)
     writer = store.begin((1, chunk_id), len(data), hashes, 1)
@@ -161,7 +163,6 @@ def test_wrong_bytes_are_refused_and_leave_no_file(tmp_path: Path) -> None:
     assert raised.value.code == "ChunkMismatch"
     store.discard(writer)
     assert has_no_chunk_files(tmp_path)
-    store.close()
 
 
 def has_no_chunk_files(tmp_path: Path) -> bool:
@@ -217,8 +218,7 @@ def test_a_name_is_not_shown_before_its_folder_is_synced(tmp_path: Path) -> None
 # ---- seen, horizon
 
 
-def test_only_names_seen_below_the_horizon_are_deleted(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_only_names_seen_below_the_horizon_are_deleted(store: Store) -> None:
     set_revision(store, 1)
     old, new, renewed = (put(store, random_bytes(10), seen=seen) for seen in (5, 10, 5))
     assert store.renew([renewed], 12) == [True]
@@ -227,7 +227,6 @@ def test_only_names_seen_below_the_horizon_are_deleted(tmp_path: Path) -> None:
     assert store.have([old, new, renewed]) == [False, True, True]
     assert store.count == 2
     assert store.delete([new, renewed], 12) == [True, False]
-    store.close()
 
 
 def test_after_a_start_nothing_is_deleted_until_the_current_revision_is_set(tmp_path: Path) -> None:
@@ -246,17 +245,14 @@ def test_after_a_start_nothing_is_deleted_until_the_current_revision_is_set(tmp_
     store.close()
 
 
-def test_a_put_of_an_existing_chunk_raises_its_seen_revision(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_a_put_of_an_existing_chunk_raises_its_seen_revision(store: Store) -> None:
     set_revision(store, 1)
     name = put(store, b"x", seen=5)
     put(store, b"x", seen=50)
     assert store.delete([name], 50) == [False]
-    store.close()
 
 
-def test_deleted_files_stay_in_the_trash_for_trash_s(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_deleted_files_stay_in_the_trash_for_trash_s(store: Store, tmp_path: Path) -> None:
     set_revision(store, 1)
     name = put(store, b"x")
     store._trash._wall = lambda: 1_000_000.0
@@ -268,7 +264,6 @@ def test_deleted_files_stay_in_the_trash_for_trash_s(tmp_path: Path) -> None:
     store._trash._wall = lambda: 1_000_000.0 + 86_400 + 3_601
     assert store.empty_trash() == 1
     assert list(trash.iterdir()) == []
-    store.close()
 
 
 def test_with_trash_s_0_a_delete_frees_the_space_at_once(tmp_path: Path) -> None:
@@ -294,22 +289,19 @@ def test_a_put_empties_the_trash_when_space_is_low(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_deleted_name_can_be_put_again(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_a_deleted_name_can_be_put_again(store: Store) -> None:
     set_revision(store, 1)
     name = put(store, b"x", seen=5)
     for horizon in (10, 20):
         assert store.delete([name], horizon) == [True]
         put(store, b"x", seen=horizon + 1)
         assert read(store, name) == b"x"
-    store.close()
 
 
 # ---- pages, spaces
 
 
-def test_pages_list_every_chunk_once_in_order(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_pages_list_every_chunk_once_in_order(store: Store) -> None:
     names = sorted(put(store, random_bytes(8))[1] for _ in range(40))
     put(store, b"elsewhere", space=2)
     found: list[bytes] = []
@@ -320,7 +312,6 @@ def test_pages_list_every_chunk_once_in_order(tmp_path: Path) -> None:
         found += page
     assert found == names
     assert store.page(3, b"", 10) == ([], False)
-    store.close()
 
 
 def test_spaces_are_separate(tmp_path: Path) -> None:
@@ -356,8 +347,7 @@ def in_threads(count: int, call: Callable[[int], None]) -> list[TrilithError]:
     return failures
 
 
-def test_concurrent_puts_of_one_chunk_store_it_once(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_concurrent_puts_of_one_chunk_store_it_once(store: Store, tmp_path: Path) -> None:
     data = random_bytes(300_000)
     names: list[Name] = []
     assert in_threads(8, lambda number: names.append(put(store, data, seen=number))) == []
@@ -368,11 +358,9 @@ def test_concurrent_puts_of_one_chunk_store_it_once(tmp_path: Path) -> None:
     set_revision(store, 1)
     assert store.delete([names[0]], 7) == [False]
     assert store.delete([names[0]], 8) == [True]
-    store.close()
 
 
-def test_concurrent_deletes_never_remove_a_chunk_acknowledged_for_a_later_revision(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_concurrent_deletes_never_remove_a_chunk_acknowledged_for_a_later_revision(store: Store) -> None:
     set_revision(store, 1)
     data = random_bytes(5000)
     name = 1, name_chunk(data)[0]
@@ -388,11 +376,9 @@ def test_concurrent_deletes_never_remove_a_chunk_acknowledged_for_a_later_revisi
     assert in_threads(6, act) == []
     assert read(store, name) == data
     assert store.count == 1
-    store.close()
 
 
-def test_concurrent_puts_of_many_chunks(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_concurrent_puts_of_many_chunks(store: Store) -> None:
     data = [random_bytes(2000) for _ in range(64)]
 
     def act(number: int) -> None:
@@ -403,16 +389,13 @@ def test_concurrent_puts_of_many_chunks(tmp_path: Path) -> None:
     assert store.count == 64
     assert all(read(store, (1, name_chunk(item)[0])) == item for item in data)
     assert len(store._locks) == 0
-    store.close()
 
 
-def test_a_file_that_was_put_back_is_not_reported_missing_once_it_was_looked_for(tmp_path: Path) -> None:
-    store = open_disk(tmp_path)
+def test_a_file_that_was_put_back_is_not_reported_missing_once_it_was_looked_for(store: Store) -> None:
     back, gone = put(store, b"back"), (1, bytes(32))
     for name in (back, gone):
         store.note_missing(name)
     assert (store.have([back, gone]), store.missing()) == ([True, False], [gone])
-    store.close()
 
 
 def test_a_disk_behind_a_symbolic_link_is_used(tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
 """The chunk store on a disk that fails, is full, or is read-only: its errors, and what it leaves on the disk."""
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -9,6 +9,7 @@ import pytest
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
 from chunkd.protocol.messages import DiskState
+from chunkd.store.store import Store
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
@@ -18,18 +19,26 @@ from tests.polling import block_until
 from tests.seeded import random_bytes
 
 
-def fail_on(call: str, code: int) -> FaultyDisk:
-    disk = FaultyDisk()
-    disk.fault = lambda called, path: OSError(code, "injected") if called == call and armed else None
-    return disk
+class FailingDisk(FaultyDisk):
+    """A disk on which one kind of call can be made to fail."""
+
+    def fail(self, call: str, code: int) -> None:
+        self.fault = lambda called, path: OSError(code, "injected") if called == call else None
+
+    def heal(self) -> None:
+        self.fault = lambda called, path: None
 
 
-armed: list[bool] = []
+@pytest.fixture
+def disk() -> FailingDisk:
+    return FailingDisk()
 
 
-@pytest.fixture(autouse=True)
-def _disarm() -> None:
-    armed.clear()
+@pytest.fixture
+def store(tmp_path: Path, disk: FailingDisk) -> Iterator[Store]:
+    """An empty store on `disk`."""
+    with closing(open_disk(tmp_path, disk)) as made:
+        yield made
 
 
 @pytest.mark.parametrize(
@@ -51,18 +60,16 @@ def _disarm() -> None:
 )
 @pytest.mark.exhaustive
 def test_a_put_that_fails_leaves_no_file(
-    tmp_path: Path, call: str, code: int, error_code: str, state: DiskState
+    store: Store, disk: FailingDisk, tmp_path: Path, call: str, code: int, error_code: str, state: DiskState
 ) -> None:
-    disk = fail_on(call, code)
-    store = open_disk(tmp_path, disk)
     kept = put(store, b"kept")
-    armed.append(True)
+    disk.fail(call, code)
     data = random_bytes(100)
     name = 1, name_chunk(data)[0]
     with pytest.raises(Unavailable) as raised:
         put(store, data)
     assert raised.value.code == error_code
-    armed.clear()
+    disk.heal()
     assert store.state()[0] == state
     assert store.have([name, kept]) == [False, True]
     assert [path.name for path in (tmp_path / "disk").rglob("*") if path.is_file()].count(name[1].hex()) == 0
@@ -76,18 +83,15 @@ def test_a_put_that_fails_leaves_no_file(
         with pytest.raises(Unavailable) as again:
             put(store, data)
         assert again.value.code == error_code
-    store.close()
 
 
-def test_a_disk_that_failed_stays_failed_and_serves_reads(tmp_path: Path) -> None:
-    disk = fail_on("fdatasync", errno.EIO)
-    store = open_disk(tmp_path, disk)
+def test_a_disk_that_failed_stays_failed_and_serves_reads(store: Store, disk: FailingDisk) -> None:
     set_revision(store, 1)
     name = put(store, b"kept")
-    armed.append(True)
+    disk.fail("fdatasync", errno.EIO)
     with pytest.raises(Unavailable):
         put(store, b"lost")
-    armed.clear()
+    disk.heal()
     refusals: list[Callable[[], object]] = [
         lambda: put(store, b"other"),
         lambda: put(store, b"kept"),
@@ -101,11 +105,9 @@ def test_a_disk_that_failed_stays_failed_and_serves_reads(tmp_path: Path) -> Non
     state, reason, _, _ = store.state()
     assert (state, "injected" in reason) == ("failed", True)
     assert read(store, name) == b"kept"
-    store.close()
 
 
-def test_a_disk_is_full_below_its_reserve(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_a_disk_is_full_below_its_reserve(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=1000))
     name = put(store, b"kept")
     disk.free_bytes = 1000 + 8192 + 10
@@ -122,8 +124,7 @@ def test_a_disk_is_full_below_its_reserve(tmp_path: Path) -> None:
     assert store.state()[0] == "ok"
 
 
-def test_a_disk_is_not_full_while_its_trash_can_be_emptied(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_a_disk_is_not_full_while_its_trash_can_be_emptied(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=1000, free_bytes_min=0, free_percent_min=0))
     set_revision(store, 1)
     name = put(store, b"deleted")
@@ -138,8 +139,7 @@ def test_a_disk_is_not_full_while_its_trash_can_be_emptied(tmp_path: Path) -> No
     store.close()
 
 
-def test_a_disk_is_full_when_a_whole_chunk_does_not_fit(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_a_disk_is_full_when_a_whole_chunk_does_not_fit(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=1000))
     for free, state in ((1000 + CHUNK_BYTES + DATA_OFFSET, "ok"), (1000 + CHUNK_BYTES + DATA_OFFSET - 1, "full")):
         disk.free_bytes = free
@@ -147,8 +147,7 @@ def test_a_disk_is_full_when_a_whole_chunk_does_not_fit(tmp_path: Path) -> None:
     store.close()
 
 
-def test_deleted_chunks_of_a_nearly_full_disk_free_their_space_at_once(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_deleted_chunks_of_a_nearly_full_disk_free_their_space_at_once(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=1000, free_bytes_min=0, free_percent_min=0))
     set_revision(store, 1)
     names = [put(store, b"first"), put(store, b"second")]
@@ -164,18 +163,14 @@ def test_deleted_chunks_of_a_nearly_full_disk_free_their_space_at_once(tmp_path:
     store.close()
 
 
-def test_a_disk_that_takes_no_deletes_does_not_need_them(tmp_path: Path) -> None:
-    disk = FaultyDisk()
-    store = open_disk(tmp_path, disk)
+def test_a_disk_that_takes_no_deletes_does_not_need_them(store: Store, disk: FailingDisk) -> None:
     disk.free_bytes = 0
     assert store.is_nearly_full()
     store.health.mark_failed(OSError(errno.EIO, "broken"), "testing")
     assert not store.is_nearly_full()
-    store.close()
 
 
-def test_the_trash_is_emptied_before_members_on_the_same_disk_refuse_to_grow(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_the_trash_is_emptied_before_members_on_the_same_disk_refuse_to_grow(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=0, free_bytes_min=100 * MIB, free_percent_min=0))
     set_revision(store, 1)
     assert store.delete([put(store, b"deleted")], 100) == [True]
@@ -187,37 +182,34 @@ def test_the_trash_is_emptied_before_members_on_the_same_disk_refuse_to_grow(tmp
 
 
 @pytest.mark.parametrize("call", ["make_new_directory", "rename"])
-def test_a_delete_on_a_full_disk_erases_the_file(tmp_path: Path, call: str) -> None:
-    disk = fail_on(call, errno.ENOSPC)
-    store = open_disk(tmp_path, disk)
+def test_a_delete_on_a_full_disk_erases_the_file(store: Store, disk: FailingDisk, tmp_path: Path, call: str) -> None:
     set_revision(store, 1)
     name = put(store, b"deleted")
-    armed.append(True)
+    disk.fail(call, errno.ENOSPC)
     assert store.delete([name], 100) == [True]
     assert not [path for path in (tmp_path / "disk").rglob("*") if name[1].hex() in path.name]
     assert store.state()[0] == "ok"
-    store.close()
 
 
-def test_a_replica_is_not_corrupt_because_too_many_files_are_open(tmp_path: Path) -> None:
-    disk = fail_on("open_readonly", errno.EMFILE)
-    store = open_disk(tmp_path, disk)
+def test_a_replica_is_not_corrupt_because_too_many_files_are_open(store: Store, disk: FailingDisk) -> None:
     name = put(store, b"good")
-    armed.append(True)
+    disk.fail("open_readonly", errno.EMFILE)
     with pytest.raises(Unavailable, match="out of files"):
         store.report(name)
-    armed.clear()
+    with pytest.raises(Unavailable) as raised:
+        store.open_chunk(name)
+    assert raised.value.code == "Overloaded"
+    disk.heal()
     assert (store.report(name), store.have([name]), store.quarantined()) == ("good", [True], [])
-    store.close()
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.ENOMEM])
-def test_a_disk_that_cannot_be_synced_at_startup_takes_no_writes(tmp_path: Path, code: int) -> None:
+def test_a_disk_that_cannot_be_synced_at_startup_takes_no_writes(disk: FailingDisk, tmp_path: Path, code: int) -> None:
     store = open_disk(tmp_path)
     name = put(store, b"kept")
     store.close()
-    armed.append(True)
-    store = open_disk(tmp_path, fail_on("sync_filesystem", code))
+    disk.fail("sync_filesystem", code)
+    store = open_disk(tmp_path, disk)
     for call in (lambda: put(store, b"kept"), lambda: store.renew([name], 9)):
         with pytest.raises(Unavailable) as raised:
             call()
@@ -226,8 +218,7 @@ def test_a_disk_that_cannot_be_synced_at_startup_takes_no_writes(tmp_path: Path,
     store.close()
 
 
-def test_space_is_reserved_for_running_puts(tmp_path: Path) -> None:
-    disk = FaultyDisk()
+def test_space_is_reserved_for_running_puts(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=0))
     disk.free_bytes = DATA_OFFSET + 150
     data = [random_bytes(100), random_bytes(100)]
@@ -242,56 +233,38 @@ def test_space_is_reserved_for_running_puts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["open_readonly", "read_into"])
-def test_an_unreadable_replica_is_corrupt_and_the_disk_stays_ok(tmp_path: Path, call: str) -> None:
-    disk = fail_on(call, errno.EIO)
-    store = open_disk(tmp_path, disk)
+def test_an_unreadable_replica_is_corrupt_and_the_disk_stays_ok(store: Store, disk: FailingDisk, call: str) -> None:
     name = put(store, b"x")
-    armed.append(True)
+    disk.fail(call, errno.EIO)
     with pytest.raises(Corrupt) as raised:
         store.open_chunk(name)
     assert raised.value.code == "ReadFailed"
     assert store.report(name) == "bad"
-    armed.clear()
+    disk.heal()
     assert store.state()[0] == "ok"
     put(store, b"x")
     assert read(store, name) == b"x"
-    store.close()
 
 
-def test_a_read_only_disk_still_opens(tmp_path: Path) -> None:
+def test_a_read_only_disk_still_opens(disk: FailingDisk, tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     name = put(store, b"x")
     store.close()
-    disk = fail_on("sync_filesystem", errno.EROFS)
-    armed.append(True)
+    disk.fail("sync_filesystem", errno.EROFS)
     store = open_disk(tmp_path, disk)
     assert store.state()[0] == "read_only"
     assert read(store, name) == b"x"
     store.close()
 
 
-def test_a_corrupt_replica_on_a_read_only_disk_does_not_count(tmp_path: Path) -> None:
-    disk = fail_on("rename", errno.EROFS)
-    store = open_disk(tmp_path, disk)
+def test_a_corrupt_replica_on_a_read_only_disk_does_not_count(store: Store, disk: FailingDisk, tmp_path: Path) -> None:
     names = [put(store, random_bytes(5000)) for _ in range(2)]
     corrupt(file_of(tmp_path, names[0]), "flip")
-    armed.append(True)
+    disk.fail("rename", errno.EROFS)
     with pytest.raises(Unavailable):
         store.report(names[0])
     assert store.report(names[1]) == "good"
     assert (store.have(names), store.missing()) == ([False, True], names[:1])
-
-
-def test_a_lack_of_files_is_not_taken_for_corruption(tmp_path: Path) -> None:
-    disk = fail_on("open_readonly", errno.EMFILE)
-    store = open_disk(tmp_path, disk)
-    name = put(store, random_bytes(5000))
-    armed.append(True)
-    with pytest.raises(Unavailable) as raised:
-        store.open_chunk(name)
-    assert raised.value.code == "Overloaded"
-    assert store.quarantined() == []
-    store.close()
 
 
 def test_a_disk_whose_chunks_cannot_be_listed_has_failed(tmp_path):

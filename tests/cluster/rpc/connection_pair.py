@@ -3,7 +3,7 @@
 import functools
 import tempfile
 from collections.abc import AsyncGenerator, Generator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -54,6 +54,13 @@ async def receive_some(connection: Connection, bytes_max: int) -> bytes:
     """Receive at least one byte; empty at the end of the stream."""
     view = memoryview(bytearray(bytes_max))
     return bytes(view[: await connection.receive_into(view)])
+
+
+async def wait_closed(connection: Connection) -> None:
+    """Discard all bytes until the peer has closed the connection."""
+    with suppress(trio.BrokenResourceError):
+        while await receive_some(connection, 1000):
+            pass
 
 
 @dataclass

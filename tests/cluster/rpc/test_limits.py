@@ -2,6 +2,8 @@
 
 import subprocess
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -158,10 +160,11 @@ async def test_a_peer_that_does_not_read_its_responses_is_disconnected(
         connection.close()
 
 
-async def test_a_call_that_still_waits_in_the_queue_was_not_sent() -> None:
-    connections: list[Connection] = []
-    outcomes: list[str] = []
+@asynccontextmanager
+async def unread_channel() -> AsyncIterator[tuple[Channel, list[Connection]]]:
+    """A channel to a server that reads nothing after the handshake, and the connections of that server."""
     me = identity("server", "unix")
+    connections: list[Connection] = []
     with short_folder() as folder:
         async with open_listener(where(folder, "unix"), me) as listener, trio.open_nursery() as nursery:
 
@@ -175,51 +178,42 @@ async def test_a_call_that_still_waits_in_the_queue_was_not_sent() -> None:
             channel = Channel(listener.address, "server", "test", identity("client", "unix"), Limits(), Timings())
             nursery.start_soon(channel.run)
             await channel.wait_connected()
-
-            async def call_once() -> None:
-                with pytest.raises((OutcomeUnknown, Unavailable)) as caught:
-                    await channel.call(ECHO, bytes(MIB), deadline=soon(60))
-                outcomes.append(f"{caught.value.kind} {caught.value.code}")
-
-            async with trio.open_nursery() as asking:
-                for _ in range(20):
-                    asking.start_soon(call_once)
-                await until(lambda: calls_waiting(channel) == 20)
-                while channel.post_nowait(NOTE, bytes(MIB)):
-                    pass
-                with pytest.raises(Unavailable) as over:
-                    await channel.call(ECHO, bytes(MIB), deadline=soon())
-                assert over.value.limit == {"rpc_send_queue_bytes_max": Limits().rpc_send_queue_bytes_max}
-                connections[0].close()
+            yield channel, connections
             nursery.cancel_scope.cancel()
+    for connection in connections:
+        connection.close()
+
+
+async def test_a_call_that_still_waits_in_the_queue_was_not_sent() -> None:
+    outcomes: list[str] = []
+    async with unread_channel() as (channel, connections):
+
+        async def call_once() -> None:
+            with pytest.raises((OutcomeUnknown, Unavailable)) as caught:
+                await channel.call(ECHO, bytes(MIB), deadline=soon(60))
+            outcomes.append(f"{caught.value.kind} {caught.value.code}")
+
+        async with trio.open_nursery() as asking:
+            for _ in range(20):
+                asking.start_soon(call_once)
+            await until(lambda: calls_waiting(channel) == 20)
+            while channel.post_nowait(NOTE, bytes(MIB)):
+                pass
+            with pytest.raises(Unavailable) as over:
+                await channel.call(ECHO, bytes(MIB), deadline=soon())
+            assert over.value.limit == {"rpc_send_queue_bytes_max": Limits().rpc_send_queue_bytes_max}
+            connections[0].close()
     assert set(outcomes) == {"outcome_unknown ConnectionLost", "unavailable NotConnected"}
     assert outcomes.count("outcome_unknown ConnectionLost") <= 3
 
 
 async def test_a_peer_that_accepts_no_bytes_breaks_the_connection(autojump_clock: object) -> None:
-    me = identity("server", "unix")
-    connections: list[Connection] = []
-    with short_folder() as folder:
-        async with open_listener(where(folder, "unix"), me) as listener, trio.open_nursery() as nursery:
-
-            async def accept_and_read_nothing() -> None:
-                while True:
-                    connection = await listener.authenticate(await listener.accept())
-                    await server_handshake(connection, "test", me)
-                    connections.append(connection)
-
-            nursery.start_soon(accept_and_read_nothing)
-            channel = Channel(listener.address, "server", "test", identity("client", "unix"), Limits(), Timings())
-            nursery.start_soon(channel.run)
-            await channel.wait_connected()
-            began = trio.current_time()
-            with pytest.raises(OutcomeUnknown) as caught:
-                await channel.call(ECHO, bytes(4 * MIB), deadline=soon(60))
-            assert "accepted no bytes" in caught.value.message
-            assert trio.current_time() - began == pytest.approx(Timings().transfer_idle_s, abs=0.1)
-            nursery.cancel_scope.cancel()
-    for connection in connections:
-        connection.close()
+    async with unread_channel() as (channel, _):
+        began = trio.current_time()
+        with pytest.raises(OutcomeUnknown) as caught:
+            await channel.call(ECHO, bytes(4 * MIB), deadline=soon(60))
+        assert "accepted no bytes" in caught.value.message
+        assert trio.current_time() - began == pytest.approx(Timings().transfer_idle_s, abs=0.1)
 
 
 OUT_OF_FILES = """

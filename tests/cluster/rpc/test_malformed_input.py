@@ -13,7 +13,7 @@ from cluster.rpc.handshake import Mode, client_handshake
 from cluster.rpc.server import Service
 from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
-from tests.cluster.rpc.connection_pair import Pair, receive_some, running
+from tests.cluster.rpc.connection_pair import Pair, running, wait_closed
 from tests.cluster.rpc.service import ECHO, FAIL, HANG, INLINE, LATER, NOTE, RecordingService, soon
 from tests.cluster.rpc.transfer_service import Disk
 from tests.descriptors import watch_descriptors
@@ -97,22 +97,12 @@ async def test_a_large_length_allocates_no_memory() -> None:
                 head[:4] = (2**32 - 1).to_bytes(4)
                 await connection.send_all(head)
             for connection in connections:
-                assert await ended(connection)
+                await wait_closed(connection)
             assert tracemalloc.get_traced_memory()[1] - before < 4_000_000
         finally:
             tracemalloc.stop()
             for connection in connections:
                 connection.close()
-
-
-async def ended(connection: Connection) -> bool:
-    """Wait until the server has closed the connection."""
-    try:
-        while await receive_some(connection, 1000):
-            pass
-    except trio.BrokenResourceError:
-        return True
-    return True
 
 
 async def test_many_idle_connections_leave_no_files_or_tasks() -> None:

@@ -13,7 +13,7 @@ from cluster.rpc.frames import HEADER_BYTES, Kind, encode, encode_header
 from cluster.rpc.handshake import client_handshake, receive_exactly, receive_frame
 from cluster.rpc.server import Request, Service, TransferPool, TransferStream
 from cluster.rpc.sockets import dial
-from tests.cluster.rpc.connection_pair import Transport, receive_some, running
+from tests.cluster.rpc.connection_pair import Transport, running, wait_closed
 from tests.cluster.rpc.transfer_service import (
     CRASH,
     GET,
@@ -347,11 +347,7 @@ async def test_a_protocol_violation_closes_its_transfer_connection_and_nothing_e
         await client_handshake(connection, "test", "transfer", "server", pair.me)
         await connection.send_all(poison)
         with trio.fail_after(5):
-            try:
-                while await receive_some(connection, 1000):
-                    pass
-            except trio.BrokenResourceError:
-                connection.close()
+            await wait_closed(connection)
         connection.close()
         assert await put(pool) == b"stored"
         assert disk.running == 0

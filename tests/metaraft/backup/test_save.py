@@ -31,7 +31,7 @@ from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
 from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
-from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, soon
+from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, running_members, soon
 from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
 
@@ -156,39 +156,36 @@ async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go
 
 
 async def test_a_snapshot_has_the_members_rows(tmp_path: Path) -> None:
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 3)
-            manifest = await saved(members, tmp_path / "file")
-            (status,) = await client.status()
-            assert (manifest.set_hash, manifest.index) == (status.set_hash, status.applied)
-            assert (manifest.term, manifest.revision) == (status.term, status.revision)
+    async with running_members(members=1) as (members, client):
+        await fill(client, 3)
+        manifest = await saved(members, tmp_path / "file")
+        (status,) = await client.status()
+        assert (manifest.set_hash, manifest.index) == (status.set_hash, status.applied)
+        assert (manifest.term, manifest.revision) == (status.term, status.revision)
 
 
 async def test_an_existing_file_stays_unless_it_is_to_be_replaced(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("mine")
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            with pytest.raises(Refused, match="--force replaces it") as caught:
-                await saved(members, tmp_path / "file")
-            assert caught.value.code == "FileExists"
-            assert (tmp_path / "file").read_text() == "mine"
-            manifest = await saved(members, tmp_path / "file", replace=True)
-            assert verify(tmp_path / "file")[0] == manifest
+    async with running_members(members=1) as (members, client):
+        await fill(client, 1)
+        with pytest.raises(Refused, match="--force replaces it") as caught:
+            await saved(members, tmp_path / "file")
+        assert caught.value.code == "FileExists"
+        assert (tmp_path / "file").read_text() == "mine"
+        manifest = await saved(members, tmp_path / "file", replace=True)
+        assert verify(tmp_path / "file")[0] == manifest
 
 
 async def test_without_a_majority_nothing_is_saved(tmp_path: Path) -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            await members.stop(1, 2)
-            with pytest.raises(Unavailable):
-                await saved(members, tmp_path / "file", deadline_s=0.5)
-            assert names_in(tmp_path) == []
-            await members.start(1)
-            manifest = await saved(members, tmp_path / "file")
-            assert verify(tmp_path / "file")[0] == manifest
+    async with running_members() as (members, client):
+        await fill(client, 1)
+        await members.stop(1, 2)
+        with pytest.raises(Unavailable):
+            await saved(members, tmp_path / "file", deadline_s=0.5)
+        assert names_in(tmp_path) == []
+        await members.start(1)
+        manifest = await saved(members, tmp_path / "file")
+        assert verify(tmp_path / "file")[0] == manifest
 
 
 async def test_after_a_corrupt_transfer_another_member_is_tried(
@@ -204,28 +201,26 @@ async def test_after_a_corrupt_transfer_another_member_is_tried(
         sent.append(offset)
         return data if len(sent) > 1 else bytes([data[0] ^ 1]) + data[1:]
 
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            monkeypatch.setattr(os, "pread", flipping)
-            heard = Heard()
-            manifest = await saved(members, tmp_path / "file", heard=heard)
-            assert verify(tmp_path / "file")[0] == manifest
-            assert [code for _, code in heard.passed] == ["CopyDamaged"]
+    async with running_members() as (members, client):
+        await fill(client, 1)
+        monkeypatch.setattr(os, "pread", flipping)
+        heard = Heard()
+        manifest = await saved(members, tmp_path / "file", heard=heard)
+        assert verify(tmp_path / "file")[0] == manifest
+        assert [code for _, code in heard.passed] == ["CopyDamaged"]
 
 
 async def test_a_corrupt_member_is_skipped_and_a_cluster_of_one_has_no_snapshot(tmp_path: Path) -> None:
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 50)
-            await until(client.status, equal_rows)
-            store = members.running[1].store
-            with store._env.begin(write=True) as txn:  # one bit of a row
-                key, value = next((key, value) for key, value in txn.cursor() if key[0] == Kind.VERSION)
-                txn.put(key, value[:-1] + bytes([value[-1] ^ 1]))
-            with pytest.raises(Corrupt, match="is not what its checksum says"):
-                await saved(members, tmp_path / "file")
-            assert names_in(tmp_path) == []
+    async with running_members(members=1) as (members, client):
+        await fill(client, 50)
+        await until(client.status, equal_rows)
+        store = members.running[1].store
+        with store._env.begin(write=True) as txn:  # one bit of a row
+            key, value = next((key, value) for key, value in txn.cursor() if key[0] == Kind.VERSION)
+            txn.put(key, value[:-1] + bytes([value[-1] ^ 1]))
+        with pytest.raises(Corrupt, match="is not what its checksum says"):
+            await saved(members, tmp_path / "file")
+        assert names_in(tmp_path) == []
 
 
 @pytest.mark.exhaustive
@@ -234,34 +229,24 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
 
     It writes no bytecode: CPython 3.13.0 would leave a truncated file, and no later process could import that module.
     """
-    with cluster_folder(members=1, timings=Timings(**PATIENT)) as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            with pytest.raises(OSError, match="No such file"):
-                await saved(members, tmp_path / "nowhere" / "file")
-            (tmp_path / "kept").write_text("kept")
-            for name in ("file", "kept"):
-                command = [
-                    sys.executable,
-                    "-P",
-                    "-m",
-                    "api.cli.main",
-                    "snapshot",
-                    "save",
-                    str(tmp_path / name),
-                    "--force",
-                ]
-                done = await trio.run_process(
-                    [*command, "--dir", config.base],
-                    capture_stderr=True,
-                    check=False,
-                    env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1"},
-                    preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (8000, 8000)),
-                )
-                assert done.returncode == CommandExit.REFUSED
-                assert b"File too large" in done.stderr
-            assert names_in(tmp_path) == ["kept"]
-            assert (tmp_path / "kept").read_bytes() == b"kept"
+    async with running_members(members=1, timings=Timings(**PATIENT)) as (members, client):
+        await fill(client, 1)
+        with pytest.raises(OSError, match="No such file"):
+            await saved(members, tmp_path / "nowhere" / "file")
+        (tmp_path / "kept").write_text("kept")
+        for name in ("file", "kept"):
+            command = [sys.executable, "-P", "-m", "api.cli.main", "snapshot", "save", str(tmp_path / name)]
+            done = await trio.run_process(
+                [*command, "--force", "--dir", members.config.base],
+                capture_stderr=True,
+                check=False,
+                env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1"},
+                preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (8000, 8000)),
+            )
+            assert done.returncode == CommandExit.REFUSED
+            assert b"File too large" in done.stderr
+        assert names_in(tmp_path) == ["kept"]
+        assert (tmp_path / "kept").read_bytes() == b"kept"
 
 
 async def test_a_member_with_a_full_disk_refuses_and_another_one_is_tried(
@@ -276,39 +261,37 @@ async def test_a_member_with_a_full_disk_refuses_and_another_one_is_tried(
         return create_snapshot(*arguments, **options)
 
     monkeypatch.setattr("metaraft.snapshot.snapshot_file.create_snapshot", copying)
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            heard = Heard()
-            manifest = await saved(members, tmp_path / "file", heard=heard)
-            assert verify(tmp_path / "file")[0] == manifest
-            assert [code for _, code in heard.passed] == ["CopyFailed"]
+    async with running_members() as (members, client):
+        await fill(client, 1)
+        heard = Heard()
+        manifest = await saved(members, tmp_path / "file", heard=heard)
+        assert verify(tmp_path / "file")[0] == manifest
+        assert [code for _, code in heard.passed] == ["CopyFailed"]
 
 
 async def test_a_refusing_member_is_skipped_and_the_last_error_is_raised(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            names = [f"meta-{slot}" for slot in (1, 2, 3)]
-            refusing = set(names)
-            real = save_module.fetch
+    async with running_members() as (members, client):
+        await fill(client, 1)
+        names = [f"meta-{slot}" for slot in (1, 2, 3)]
+        refusing = set(names)
+        real = save_module.fetch
 
-            async def fetching(pool: TransferPool, name: str, *arguments: Any) -> SnapshotInfo:
-                if name in refusing:
-                    await trio.lowlevel.checkpoint()
-                    raise Refused("SomethingNew", "a newer program refuses this")
-                return await real(pool, name, *arguments)
+        async def fetching(pool: TransferPool, name: str, *arguments: Any) -> SnapshotInfo:
+            if name in refusing:
+                await trio.lowlevel.checkpoint()
+                raise Refused("SomethingNew", "a newer program refuses this")
+            return await real(pool, name, *arguments)
 
-            monkeypatch.setattr(save_module, "fetch", fetching)
-            heard = Heard()
-            with pytest.raises(Refused, match="a newer program"):
-                await saved(members, tmp_path / "file", heard=heard)
-            assert sorted(heard.passed) == [(name, "SomethingNew") for name in names]
-            assert names_in(tmp_path) == []
-            refusing -= {"meta-2"}
-            assert await saved(members, tmp_path / "file") == verify(tmp_path / "file")[0]
+        monkeypatch.setattr(save_module, "fetch", fetching)
+        heard = Heard()
+        with pytest.raises(Refused, match="a newer program"):
+            await saved(members, tmp_path / "file", heard=heard)
+        assert sorted(heard.passed) == [(name, "SomethingNew") for name in names]
+        assert names_in(tmp_path) == []
+        refusing -= {"meta-2"}
+        assert await saved(members, tmp_path / "file") == verify(tmp_path / "file")[0]
 
 
 def test_what_an_earlier_attempt_has_written_counts_as_free_space(
@@ -328,23 +311,22 @@ def test_what_an_earlier_attempt_has_written_counts_as_free_space(
 
 
 async def test_a_second_save_to_the_same_file_is_refused(tmp_path: Path) -> None:
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            results: list[object] = []
+    async with running_members(members=1) as (members, client):
+        await fill(client, 1)
+        results: list[object] = []
 
-            async def try_it() -> None:
-                try:
-                    results.append(await saved(members, tmp_path / "file"))
-                except Refused as error:
-                    results.append(error.code)
+        async def try_it() -> None:
+            try:
+                results.append(await saved(members, tmp_path / "file"))
+            except Refused as error:
+                results.append(error.code)
 
-            async with trio.open_nursery() as nursery:
-                for _ in range(2):
-                    nursery.start_soon(try_it)
-            assert len([done for done in results if isinstance(done, Manifest)]) == 1
-            assert next(done for done in results if isinstance(done, str)) in ("SaveUnderWay", "FileExists")
-            assert verify(tmp_path / "file")
+        async with trio.open_nursery() as nursery:
+            for _ in range(2):
+                nursery.start_soon(try_it)
+        assert len([done for done in results if isinstance(done, Manifest)]) == 1
+        assert next(done for done in results if isinstance(done, str)) in ("SaveUnderWay", "FileExists")
+        assert verify(tmp_path / "file")
 
 
 def test_a_snapshot_that_was_just_completed_is_not_overwritten_as_a_partial_file(
@@ -400,25 +382,24 @@ async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> N
 
 @pytest.mark.usefixtures("endless_first_snapshot")
 async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path: Path) -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 1)
-            heard = Heard()
-            done: list[Manifest] = []
+    async with running_members() as (members, client):
+        await fill(client, 1)
+        heard = Heard()
+        done: list[Manifest] = []
 
-            async def try_it() -> None:
-                done.append(await saved(members, tmp_path / "file", heard=heard))
+        async def try_it() -> None:
+            done.append(await saved(members, tmp_path / "file", heard=heard))
 
-            def copying() -> list[int]:
-                folders = {member.slot: config.path(member.directory) for member in config.member}
-                return [slot for slot, folder in folders.items() if backup_stream.BACKUP_FILE in names_in(folder)]
+        def copying() -> list[int]:
+            folders = {member.slot: members.config.path(member.directory) for member in members.config.member}
+            return [slot for slot, folder in folders.items() if backup_stream.BACKUP_FILE in names_in(folder)]
 
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(try_it)
-                (slot,) = await until(copying)
-                await members.stop(slot)
-            assert [member for member, _ in heard.passed] == [f"meta-{slot}"]
-            assert done == [verify(tmp_path / "file")[0]]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(try_it)
+            (slot,) = await until(copying)
+            await members.stop(slot)
+        assert [member for member, _ in heard.passed] == [f"meta-{slot}"]
+        assert done == [verify(tmp_path / "file")[0]]
 
 
 @pytest.mark.usefixtures("endless_first_snapshot")
@@ -440,13 +421,12 @@ async def test_a_member_creates_one_backup_at_a_time(tmp_path: Path, monkeypatch
 
 
 async def test_the_index_covers_all_acknowledged_writes_and_only_a_leader_returns_it() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await fill(client, 5)
-            index = await client.index(deadline=soon())
-            assert index >= 6
-            found = await until(client.status, equal_rows)
-            assert all(status.applied >= index for status in found)
-            await members.stop(1, 2)
-            with pytest.raises((Unavailable, OutcomeUnknown)):
-                await client.index(deadline=trio.current_time() + 2)
+    async with running_members() as (members, client):
+        await fill(client, 5)
+        index = await client.index(deadline=soon())
+        assert index >= 6
+        found = await until(client.status, equal_rows)
+        assert all(status.applied >= index for status in found)
+        await members.stop(1, 2)
+        with pytest.raises((Unavailable, OutcomeUnknown)):
+            await client.index(deadline=trio.current_time() + 2)

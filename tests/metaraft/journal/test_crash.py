@@ -2,7 +2,6 @@
 
 import contextlib
 import errno
-from collections.abc import Callable
 
 import pytest
 
@@ -21,22 +20,7 @@ from tests.metaraft.journal.model import (
     same,
     state_of,
 )
-from tests.metaraft.power_cuts import cuts
-
-
-def moments(act: Callable[[], object], disk: MemoryDisk, synced: Callable[[], int]) -> list[tuple[MemoryDisk, int]]:
-    """Copies of the disk, and how much was durable, before each call that changes it and at the end."""
-    seen: list[tuple[MemoryDisk, int]] = []
-
-    def note(name: str) -> None:
-        if name != "read":
-            seen.append((disk.copy(), synced()))
-
-    disk.on_call = note
-    act()
-    disk.on_call = lambda name: None
-    seen.append((disk.copy(), synced()))
-    return seen
+from tests.metaraft.power_cuts import cuts, moments
 
 
 @pytest.mark.exhaustive
@@ -67,7 +51,7 @@ def test_a_crash_while_opening_loses_nothing() -> None:
     history(twin)
     twin.add(b"not synced")
     torn = twin.disk.kill()
-    for disk, _ in moments(lambda: open_on(torn).close(), torn, lambda: 0):
+    for disk, _ in moments(lambda: open_on(torn).close(), torn):
         for after in cuts(disk):
             assert twin.certain(state_of(open_on(after)))
 
@@ -121,7 +105,7 @@ def test_a_restarted_log_keeps_term_and_vote_and_can_drop_the_older_segments() -
 
 def test_a_crash_during_create_leaves_no_journal_or_a_new_one() -> None:
     made = MemoryDisk()
-    for disk, _ in moments(lambda: create(made), made, lambda: 0):
+    for disk, _ in moments(lambda: create(made), made):
         for after in cuts(disk):
             with contextlib.suppress(Refused):  # it exists already
                 create(after)
@@ -134,7 +118,7 @@ def test_an_interrupted_cut_leaves_a_log_that_begins_earlier() -> None:
         twin.add(b"%d" % at * 60)
         twin.sync()
     last = twin.journal.last_index
-    for disk, _ in moments(lambda: twin.journal.cut(last), twin.disk, lambda: 0):
+    for disk, _ in moments(lambda: twin.journal.cut(last), twin.disk):
         for after in cuts(disk):
             found = state_of(open_on(after))
             assert same(found, twin.state)

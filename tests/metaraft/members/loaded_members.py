@@ -17,17 +17,16 @@ from metaraft.members.operator import Operator, connected, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note, noted
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import MemberStatus
-from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import (
     Processes,
+    bucket_names,
     client_of,
     cluster_folder,
     equal_rows,
     identity,
+    new_bucket,
     one_leader,
     processes_of,
     soon,
@@ -54,7 +53,7 @@ class NewBuckets:
     async def create(self, client: MetaClient, prefix: str, number: int) -> None:
         """One step of the load."""
         with suppress(Unavailable, OutcomeUnknown):
-            await client.commit(CreateBucket(f"{prefix}-{number}", "owner", Replicated(3)), deadline=soon(10.0))
+            await client.commit(new_bucket(f"{prefix}-{number}"), deadline=soon(10.0))
             self.acknowledged.append(f"{prefix}-{number}")
 
     async def more(self, count: int = 20) -> None:
@@ -112,14 +111,7 @@ class LoadedMembers:
         await self.load.more()
         await until(self.status, one_leader)
         acknowledged = set(self.load.acknowledged)
-        there: set[str] = set()
-        more, last = True, ""
-        while more:
-            found = await self.client.read(ListBuckets(after=last), deadline=soon())
-            assert isinstance(found, BucketsFound)
-            there |= {bucket.name for bucket in found.buckets}
-            more, last = found.more, found.buckets[-1].name
-        assert not acknowledged - there
+        assert not acknowledged - set(await bucket_names(self.client))
         members = await self.operator.members()
         assert [member.state for member in members] == ["voter"] * len(members), members
 

@@ -13,7 +13,7 @@ from metaraft.protocol.queries.chunks import ListChunks
 from metaraft.protocol.shared_reads import SKIPPED_S, SharedReads
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES
 from metaraft.storage.database import Store
-from tests.metaraft.cluster import cluster_folder, equal_rows, members_of, soon
+from tests.metaraft.cluster import equal_rows, running_members, soon
 from tests.polling import until
 
 LATER_PAGE = ListChunks(bytes(SCHEME_BYTES + CHUNK_ID_BYTES), lacking=1)
@@ -22,18 +22,17 @@ LATER_PAGE = ListChunks(bytes(SCHEME_BYTES + CHUNK_ID_BYTES), lacking=1)
 async def test_all_current_members_answer_a_search(monkeypatch):
     asked, answer = set(), Store.answer
     monkeypatch.setattr(Store, "answer", lambda store, *rest: asked.add(store) or answer(store, *rest))
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client):
-            await client.commit(Touch(), deadline=soon())
-            await until(client.status, equal_rows)
-            for query, members in ((ListChunks(LATER_PAGE.cursor), 1), (LATER_PAGE, 3)):
-                for _ in range(3):
-                    assert (await client.read(query, deadline=soon())).chunks == ()
-                assert len(asked) == members
-            ahead = encode((10**6, encode(QueryRequest(1, LATER_PAGE))))
-            assert await client.channel(1).call(Method.READ_AT, ahead, deadline=soon()) == b""
-            with pytest.raises(Refused, match="cursor"):
-                await client.read(ListChunks(b"x", lacking=1), deadline=soon())
+    async with running_members() as (_, client):
+        await client.commit(Touch(), deadline=soon())
+        await until(client.status, equal_rows)
+        for query, members in ((ListChunks(LATER_PAGE.cursor), 1), (LATER_PAGE, 3)):
+            for _ in range(3):
+                assert (await client.read(query, deadline=soon())).chunks == ()
+            assert len(asked) == members
+        ahead = encode((10**6, encode(QueryRequest(1, LATER_PAGE))))
+        assert await client.channel(1).call(Method.READ_AT, ahead, deadline=soon()) == b""
+        with pytest.raises(Refused, match="cursor"):
+            await client.read(ListChunks(b"x", lacking=1), deadline=soon())
 
 
 class Echo:

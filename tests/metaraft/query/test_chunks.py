@@ -1,8 +1,9 @@
 """Listings of all chunks and references, in pages of any size: each is listed once, also of large objects."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+import msgspec
 import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
@@ -10,10 +11,19 @@ from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListReferences, Reference, ReferencesFound
-from metaraft.protocol.results import Failed
+from metaraft.protocol.queries.chunks import ListChunks, ListReferences, Reference, ReferencesFound
 from metaraft.protocol.slices import SLICES, slice_of_chunk
-from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
+from tests.metaraft.metadata import (
+    COPIES,
+    Metadata,
+    acks,
+    chunk_id,
+    disk_id,
+    error_code,
+    put,
+    put_chunks,
+    with_bucket,
+)
 from tests.metaraft.versions import assembled, begin, put_parts
 
 TWO = Replicated(2)
@@ -45,32 +55,29 @@ def world() -> tuple[Metadata, bytes]:
     return metadata, under_way.upload_id
 
 
+def pages(metadata: Metadata, query: ListChunks | ListReferences, rows_max: int = 10_000) -> Iterator:
+    """All pages of a listing."""
+    while query.cursor is not None:
+        page = metadata.ask(query, rows_max=rows_max)
+        yield page
+        query = msgspec.structs.replace(query, cursor=page.cursor)
+
+
 def chunks_of(metadata: Metadata, limit: int, rows_max: int = 10_000) -> list[tuple[Replicated, bytes]]:
-    """All pages of chunks."""
+    """The chunks of all pages."""
     found: list[tuple[Replicated, bytes]] = []
-    cursor: bytes | None = b""
-    while cursor is not None:
-        page = metadata.ask(ListChunks(cursor, limit), rows_max=rows_max)
-        assert isinstance(page, ChunksFound)
+    for page in pages(metadata, ListChunks(b"", limit), rows_max):
         assert len(page.chunks) <= max(limit, 1)
         for chunk in page.chunks:
             assert isinstance(chunk.scheme, Replicated)
             assert len(chunk.holders) >= 2
             found.append((chunk.scheme, chunk.chunk_id))
-        cursor = page.cursor
     return found
 
 
-def references_of(metadata: Metadata, limit: int, rows_max: int = 10_000) -> list[Reference]:
-    """All pages of references."""
-    found: list[Reference] = []
-    cursor: bytes | None = b""
-    while cursor is not None:
-        page = metadata.ask(ListReferences(cursor, limit), rows_max=rows_max)
-        assert isinstance(page, ReferencesFound)
-        found += page.references
-        cursor = page.cursor
-    return found
+def references_of(metadata: Metadata, limit: int, rows_max: int = 10_000, **fields) -> list[Reference]:
+    """The references of all pages."""
+    return [one for page in pages(metadata, ListReferences(b"", limit, **fields), rows_max) for one in page.references]
 
 
 @pytest.mark.parametrize(("limit", "rows_max"), [(1000, 10_000), (1, 10_000), (3, 10_000), (0, 1), (5, 2)])
@@ -126,9 +133,7 @@ def test_references_and_chunks_match_once_the_trash_is_empty() -> None:
 )
 def test_an_invalid_cursor_is_refused(query: ListChunks | ListReferences) -> None:
     metadata, _ = world()
-    found = metadata.ask(query)
-    assert isinstance(found, Failed)
-    assert found.code == "BadQuery"
+    assert error_code(metadata.ask(query)) == "BadQuery"
 
 
 def test_objects_deleted_between_two_pages_are_skipped() -> None:
@@ -156,24 +161,14 @@ def test_garbage_is_what_no_scheme_refers_to_and_counts_once() -> None:
 @pytest.mark.parametrize(("bucket", "prefix"), [("b", ""), ("b", "t"), ("b", "one"), ("b", "under"), ("two", "")])
 def test_references_can_be_limited_to_a_bucket_and_a_prefix(bucket: str, prefix: str) -> None:
     metadata, _ = world()
-    found: list[Reference] = []
-    cursor: bytes | None = b""
-    while cursor is not None:
-        page = metadata.ask(ListReferences(cursor, 2, bucket_id={"b": 1, "two": 2}[bucket], prefix=prefix))
-        found += page.references
-        cursor = page.cursor
+    found = references_of(metadata, 2, bucket_id={"b": 1, "two": 2}[bucket], prefix=prefix)
     everything = metadata.ask(ListReferences()).references
     assert found == [one for one in everything if one.bucket == bucket and one.key.startswith(prefix)] != []
 
 
 def searched(metadata, **fields):
-    """All pages of three rows each."""
-    found, cursor = [], b""
-    while cursor is not None:
-        page = metadata.ask(ListChunks(cursor, **fields), rows_max=3)
-        found += page.chunks
-        cursor = page.cursor
-    return found
+    """The chunks of all pages of three rows each."""
+    return [chunk for page in pages(metadata, ListChunks(b"", **fields), 3) for chunk in page.chunks]
 
 
 def test_each_slice_has_its_own_chunks_of_all_schemes():

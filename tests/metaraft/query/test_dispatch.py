@@ -23,7 +23,6 @@ from metaraft.protocol.queries.buckets import (
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders, GetSpace, HoldersFound, OrphansFound, SpaceFound
 from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects
 from metaraft.protocol.queries.uploads import ListStaleUploads
-from metaraft.protocol.results import Failed
 from metaraft.query import dispatch
 from metaraft.rows.schema import LEVEL
 from tests.examples import examples
@@ -35,6 +34,8 @@ from tests.metaraft.metadata import (
     chunk_id,
     disk_id,
     encode,
+    error_code,
+    error_of,
     put,
     put_chunks,
     with_bucket,
@@ -49,9 +50,7 @@ def test_the_usage_of_the_space_is_that_of_all_owners() -> None:
     for number, (bucket, owner, size) in enumerate((("a", "x", 3), ("b", "y", 4), ("c", "y", 5)), 1):
         metadata.do(put("k", bytes(size), bucket=bucket, bucket_id=number, owner=owner))
     assert metadata.ask(GetUsage()) == UsageFound(Usage(12, 3), 3)
-    found = metadata.ask(GetUsage(), rows_max=1)
-    assert isinstance(found, Failed)
-    assert found.code == "TooManyOwners"
+    assert error_code(metadata.ask(GetUsage(), rows_max=1)) == "TooManyOwners"
 
 
 def test_buckets_are_listed_by_name_in_pages() -> None:
@@ -129,9 +128,7 @@ def test_a_bucket_is_found_with_one_of_its_settings() -> None:
     "query", [GetBucketSetting("no", "cors"), GetBucket("no"), GetUsage("no"), GetObject("no", "k"), ListObjects("no")]
 )
 def test_a_missing_bucket_is_refused(query: Query) -> None:
-    answer = Metadata().ask(query)
-    assert isinstance(answer, Failed)
-    assert (answer.kind, answer.code) == ("refused", "NoSuchBucket")
+    assert error_of(Metadata().ask(query)) == ("refused", "NoSuchBucket")
 
 
 def test_an_empty_bucket_has_no_usage() -> None:
@@ -187,9 +184,7 @@ def test_an_orphan_is_a_chunk_without_a_row_that_names_the_disk() -> None:
     ],
 )
 def test_invalid_chunk_queries_are_refused(query: Query, code: str) -> None:
-    answer = Metadata().ask(query, rows_max=10)
-    assert isinstance(answer, Failed)
-    assert answer.code == code
+    assert error_code(Metadata().ask(query, rows_max=10)) == code
 
 
 def test_the_space_has_what_a_writer_needs() -> None:
@@ -203,9 +198,7 @@ def test_the_space_has_what_a_writer_needs() -> None:
 
 @pytest.mark.parametrize("space", [0, 2, -1, 1 << 40])
 def test_a_missing_space_is_refused(space: int) -> None:
-    answer = ask(Metadata().rows, GetSpace(), space=space)
-    assert isinstance(answer, Failed)
-    assert answer.code == "NoSuchSpace"
+    assert error_code(ask(Metadata().rows, GetSpace(), space=space)) == "NoSuchSpace"
 
 
 @pytest.mark.parametrize(
@@ -218,9 +211,7 @@ def test_a_missing_space_is_refused(space: int) -> None:
     ],
 )
 def test_every_query_refuses_an_impossible_space_number(query: Query) -> None:
-    answer = ask(Metadata().rows, query, space=-1)
-    assert isinstance(answer, Failed)
-    assert answer.code == "NoSuchSpace"
+    assert error_code(ask(Metadata().rows, query, space=-1)) == "NoSuchSpace"
 
 
 @pytest.mark.parametrize("query", [b"", b"\xc1", encode([1, {"type": "drop_everything"}]), encode([1])])

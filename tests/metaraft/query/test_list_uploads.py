@@ -17,10 +17,9 @@ from metaraft.protocol.queries.uploads import (
     UploadFound,
     UploadsFound,
 )
-from metaraft.protocol.results import Failed
 from metaraft.rows.schema import Kind, part_key, upload_key
 from tests.examples import examples
-from tests.metaraft.metadata import COPIES, START_MS, Metadata, ask, encode, with_bucket
+from tests.metaraft.metadata import COPIES, START_MS, Metadata, ask, encode, error_code, error_of, with_bucket
 from tests.metaraft.query.listings import (
     counting,
     group,
@@ -209,9 +208,7 @@ def test_an_upload_is_found_by_bucket_key_and_id() -> None:
     ],
 )
 def test_missing_items_are_refused(query: Query, code: str) -> None:
-    answer = with_parts([1]).ask(query)
-    assert isinstance(answer, Failed)
-    assert (answer.kind, answer.code) == ("refused", code)
+    assert error_of(with_parts([1]).ask(query)) == ("refused", code)
 
 
 @settings(max_examples=examples(100))
@@ -293,9 +290,7 @@ def test_a_page_reads_a_limited_number_of_rows_and_returns_where_it_stopped() ->
 
 def test_an_impossible_cursor_is_refused() -> None:
     metadata = with_bucket()
-    answer = metadata.ask(ListStaleUploads(START_MS, b"c" * 5000))
-    assert isinstance(answer, Failed)
-    assert answer.code == "BadQuery"
+    assert error_code(metadata.ask(ListStaleUploads(START_MS, b"c" * 5000))) == "BadQuery"
     assert metadata.ask(ListStaleUploads(START_MS, b"\xff" * 100)) == StaleUploadsFound((), None)
 
 

@@ -9,10 +9,9 @@ from hypothesis import strategies as st
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Checksum
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
-from metaraft.protocol.results import Failed
 from metaraft.rows.schema import version_key, versions_key
 from tests.examples import examples
-from tests.metaraft.metadata import COPIES, START_MS, Metadata, ask, encode, etag, put, with_bucket
+from tests.metaraft.metadata import COPIES, START_MS, Metadata, ask, encode, error_code, etag, put, with_bucket
 from tests.metaraft.query.listings import (
     counting,
     group,
@@ -215,9 +214,7 @@ def test_a_listing_has_only_versions_of_its_bucket() -> None:
     found = metadata.ask(ListVersions("c"))
     assert isinstance(found, VersionsFound)
     assert found.versions == ()
-    answer = metadata.ask(ListVersions("no"))
-    assert isinstance(answer, Failed)
-    assert answer.code == "NoSuchBucket"
+    assert error_code(metadata.ask(ListVersions("no"))) == "NoSuchBucket"
 
 
 def test_a_page_has_at_most_a_thousand_entries_and_an_empty_one_is_the_last() -> None:

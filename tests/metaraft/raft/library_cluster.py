@@ -274,6 +274,21 @@ def incarnation_of(slot: int) -> str:
     return f"{slot}.0"
 
 
+def new_core(slot: int, slots: Iterable[int], **given: Any) -> Core:
+    """The core of a slot in its first membership, at time 0 on an empty journal; `given` replaces any argument."""
+    usual = {
+        "incarnation": incarnation_of(slot),
+        "membership": membership_of(slots),
+        "journal": MemoryJournal(),
+        "applied": 0,
+        "now": 0.0,
+        "random": Random(0),
+        "timings": Timings(),
+        "limits": Limits(),
+    }
+    return Core(slot=slot, **(usual | given))
+
+
 def newly_committed(journal: MemoryJournal, applied: int, ready: Ready) -> Sequence[Entry]:
     """The entries that a step committed, after the applied index."""
     if ready.status.commit <= applied:

@@ -1,4 +1,4 @@
-"""Changes of the membership in a simulated cluster."""
+"""A simulated cluster with a leader, and changes of its membership."""
 
 from metaraft.raft.membership import Change
 from tests.metaraft.raft.library_cluster import GuardedCluster, elect

@@ -8,7 +8,6 @@ import contextlib
 import importlib
 import pickle
 import socket
-from random import Random
 from typing import Any, NoReturn
 
 import pysyncobj.pickle as library_pickle
@@ -18,8 +17,7 @@ from pysyncobj.node import TCPNode
 from pysyncobj.syncobj import SyncObj, SyncObjException
 
 from cluster.errors import Refused
-from cluster.limits import Limits, Timings
-from metaraft.raft.core import Core
+from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.messages import (
     AppendEntries,
@@ -35,13 +33,12 @@ from tests.metaraft.raft.library_cluster import (
     GuardedCluster,
     drop,
     elect,
-    incarnation_of,
-    membership_of,
+    new_core,
     node_of,
     settle,
     unguarded_cluster,
 )
-from tests.metaraft.raft.memory_journal import MemoryJournal
+from tests.metaraft.raft.membership import cluster_with_leader
 from tests.metaraft.raft.simulated_cluster import simulate
 
 _HERE = "raft.test_faults"
@@ -264,8 +261,7 @@ def test_unguarded_library_never_completes_a_lost_forwarded_command() -> None:
 
 
 def test_guarded_follower_refuses_proposals() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     ready = cluster.step(1, proposals=(b"5", b"6"))
     assert ready.proposed == [None, None]
     assert ready.appends == ready.messages == []
@@ -302,8 +298,7 @@ def test_unguarded_library_accepts_unknown_senders_and_opens_a_port(opened: list
 
 
 def test_guarded_member_ignores_unknown_senders_and_opens_no_socket(opened: list[object]) -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     assert not opened
     before = cluster.cores[1].status
     strange = (AppendEntries(9, 1, 2, 2, 1), RequestVote(9, 99, 9), PreVote(9, 1, 99, 9), VoteResponse(9, True))
@@ -325,16 +320,14 @@ def test_message_size_is_checked_before_decoding() -> None:
 
 
 def test_a_second_leader_in_a_term_is_a_broken_invariant() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     for slot in (0, 1):
         with pytest.raises(BrokenInvariant, match="leads term 1"):
             cluster.step(slot, inbox=((2, AppendEntries(1, 1, 1, 2, 1)),))
 
 
 def test_replacing_a_committed_entry_is_a_broken_invariant() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.propose(0, 1)
     settle(cluster, 0, 1, 2)
     for append in (AppendEntries(7, 1, 1, 1, 0, ((7, b"other"),)), AppendEntries(7, 1, 1, 2, 7)):
@@ -345,41 +338,21 @@ def test_replacing_a_committed_entry_is_a_broken_invariant() -> None:
 
 
 @pytest.mark.parametrize(
-    ("slot", "slots", "timings", "reason"),
+    ("timings", "reason"),
     [
-        (0, (0,), Timings(heartbeat_s=0.2), "must rise"),
-        (0, (0,), Timings(election_timeout_max_s=0.5), "must rise"),
-        (0, (0,), Timings(leader_fallback_s=0.1), "leader_fallback_s"),
+        (Timings(heartbeat_s=0.2), "must rise"),
+        (Timings(election_timeout_max_s=0.5), "must rise"),
+        (Timings(leader_fallback_s=0.1), "leader_fallback_s"),
     ],
 )
-def test_invalid_settings_are_refused(slot: int, slots: tuple[int, ...], timings: Timings, reason: str) -> None:
+def test_invalid_settings_are_refused(timings: Timings, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        Core(
-            slot=slot,
-            incarnation=incarnation_of(slot),
-            membership=membership_of(slots),
-            journal=MemoryJournal(),
-            applied=0,
-            now=0.0,
-            random=Random(0),
-            timings=timings,
-            limits=Limits(),
-        )
+        new_core(0, (0,), timings=timings)
 
 
 @pytest.mark.parametrize(("slot", "slots"), [(3, (0, 1, 2)), (1, (0,)), (0, (0, 1))])
 def test_neither_a_member_without_a_slot_nor_one_of_two_elects_itself(slot: int, slots: tuple[int, ...]) -> None:
-    core = Core(
-        slot=slot,
-        incarnation=incarnation_of(slot),
-        membership=membership_of(slots),
-        journal=MemoryJournal(),
-        applied=0,
-        now=0.0,
-        random=Random(0),
-        timings=Timings(),
-        limits=Limits(),
-    )
+    core = new_core(slot, slots)
     core.peer_connected(1 if slot == 0 else 0)
     for now in range(10):
         status = core.step(inbox=[], proposals=[], reads=0, now=now).status
@@ -395,8 +368,7 @@ def test_the_clock_advances_at_each_reading() -> None:
 
 
 def test_responses_to_no_open_append_are_ignored() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     before = cluster.cores[0].status
     for answer in (
         AppendResponse(1, 10**9, True, 99),

@@ -28,6 +28,7 @@ from tests.metaraft.raft.library_cluster import (
     settle,
     unguarded_cluster,
 )
+from tests.metaraft.raft.membership import cluster_with_leader
 
 # ---- no pre-vote
 
@@ -100,8 +101,7 @@ def test_guarded_leader_that_receives_nothing_steps_down_and_is_replaced_at_once
 
 
 def test_guarded_leader_that_steps_down_hands_over_to_a_reachable_voter() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     settle(cluster, 0, 1, 2)
     cluster.cores[0].peer_disconnected(1)  # it has the same log, and would be preferred
     cluster.now += Timings().leader_fallback_s + Timings().heartbeat_s
@@ -111,8 +111,7 @@ def test_guarded_leader_that_steps_down_hands_over_to_a_reachable_voter() -> Non
 
 
 def test_guarded_pre_vote_is_refused_while_there_is_a_leader_and_for_a_shorter_log() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.propose(0, 1)
     settle(cluster, 0, 1)  # 2 has only the no-op
     drop(cluster, 2)
@@ -156,8 +155,7 @@ def test_unguarded_partitioned_leader_stays_leader_and_reads_stale_data() -> Non
 
 
 def test_guarded_partitioned_leader_confirms_no_read_and_steps_down() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     asked = cluster.step(0, reads=1)
     drop(cluster, 0)
     assert asked.read_round is not None
@@ -177,8 +175,7 @@ def test_guarded_partitioned_leader_confirms_no_read_and_steps_down() -> None:
 
 
 def test_guarded_reads_need_responses_to_appends_sent_after_them() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     drop(cluster, *range(3))
     cluster.propose(0, 1)
     cluster.deliver(0, 1)  # its response is in flight when the reads arrive
@@ -203,8 +200,7 @@ def test_guarded_reads_need_responses_to_appends_sent_after_them() -> None:
 
 
 def test_guarded_new_leader_confirms_reads_only_after_committing_its_no_op() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     drop(cluster, 0)
     cluster.now += 2.0
     cluster.campaign(1)
@@ -324,8 +320,7 @@ def test_unguarded_leader_that_steps_down_campaigns_at_once() -> None:
 
 
 def test_guarded_leader_that_steps_down_waits_and_starts_with_a_pre_vote() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.release_elections()
     cluster.now += 3.0
     cluster.tick(0)
@@ -358,8 +353,7 @@ def test_unguarded_member_campaigns_before_reading_a_received_heartbeat() -> Non
 
 
 def test_guarded_member_processes_its_inbox_before_its_timers() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     drop(cluster, *range(3))
     cluster.release_elections()
     cluster.now += 5.0

@@ -16,7 +16,7 @@ import pysyncobj.journal as library_journal
 import pytest
 from pysyncobj.journal import FileJournal
 
-from cluster.limits import Limits, Timings
+from cluster.limits import Limits
 from metaraft.raft.core import Core
 from metaraft.raft.log import BrokenInvariant, Entry
 from metaraft.raft.messages import AppendEntries, AppendResponse, RequestVote, VoteResponse
@@ -25,11 +25,11 @@ from tests.metaraft.raft.library_cluster import (
     GuardedCluster,
     drop,
     elect,
-    incarnation_of,
-    membership_of,
+    new_core,
     settle,
     unguarded_cluster,
 )
+from tests.metaraft.raft.membership import cluster_with_leader
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # the library's own
@@ -95,8 +95,7 @@ def test_guarded_votes_and_acknowledgements_are_sent_after_a_sync() -> None:
 
 
 def test_guarded_acknowledged_value_survives_a_power_failure_of_all_members() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.propose(0, 1)
     settle(cluster, 0, 1, 2)
     assert cluster.acknowledged == [1]
@@ -120,8 +119,7 @@ def test_guarded_vote_survives_a_power_failure() -> None:
 
 
 def test_guarded_leader_commits_earlier_terms_only_with_an_entry_of_its_own() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.propose(0, 1)
     drop(cluster, *range(3))
     cluster.now += 2.0
@@ -160,17 +158,7 @@ def test_unguarded_single_member_commits_unsynced_entries(tmp_path: Path, syncs:
 
 def test_guarded_single_member_commits_only_synced_entries() -> None:
     journal = MemoryJournal()
-    core = Core(
-        slot=0,
-        incarnation=incarnation_of(0),
-        membership=membership_of((0,)),
-        journal=journal,
-        applied=0,
-        now=0.0,
-        random=Random(0),
-        timings=Timings(),
-        limits=Limits(),
-    )
+    core = new_core(0, (0,), journal=journal)
     ready = core.step(inbox=(), proposals=(), reads=0, now=core.next_wakeup(0.0))
     assert ready.status.state == "leader"
     assert ready.status.last_index == 2

@@ -5,15 +5,12 @@ Each scenario runs twice, as in `test_faults_log.py`.
 
 import copy
 from pathlib import Path
-from random import Random
 
 import msgspec
 import pytest
 from pysyncobj.journal import FileJournal
 
 from cluster.errors import Corrupt
-from cluster.limits import Limits, Timings
-from metaraft.raft.core import Core
 from metaraft.raft.log import Entry, LostEntries
 from metaraft.raft.messages import EntriesLost
 from tests.metaraft.raft.library_cluster import (
@@ -22,11 +19,12 @@ from tests.metaraft.raft.library_cluster import (
     drop,
     elect,
     incarnation_of,
-    membership_of,
+    new_core,
     node_of,
     settle,
     unguarded_cluster,
 )
+from tests.metaraft.raft.membership import cluster_with_leader
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # the library's own
@@ -80,8 +78,7 @@ def _cut_at(journal: MemoryJournal, index: int) -> None:
 
 
 def test_guarded_start_keeps_the_log_and_continues_after_the_applied_index() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     for value in range(10):
         cluster.propose(0, value)
     settle(cluster, 0, 1, 2)
@@ -149,17 +146,7 @@ def test_guarded_start_refuses_a_gap_between_journal_and_state(applied: int, cod
         journal.add(index, 1, b"")
     _cut_at(journal, 7)
     with pytest.raises(Corrupt) as refused:
-        Core(
-            slot=0,
-            incarnation=incarnation_of(0),
-            membership=membership_of((0, 1, 2)),
-            journal=journal,
-            applied=applied,
-            now=0.0,
-            random=Random(0),
-            timings=Timings(),
-            limits=Limits(),
-        )
+        new_core(0, (0, 1, 2), journal=journal, applied=applied)
     assert refused.value.code == code
 
 
@@ -213,8 +200,7 @@ def _reset_disk(cluster: GuardedCluster, slot: int, disk: MemoryDisk) -> None:
 
 
 def test_a_member_that_lost_acknowledged_entries_stops() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     older = copy.deepcopy(cluster.journals[2].disk)
     for value in range(5):
         cluster.propose(0, value)
@@ -225,8 +211,7 @@ def test_a_member_that_lost_acknowledged_entries_stops() -> None:
 
 
 def test_a_member_whose_acknowledged_entries_were_replaced_stops() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     older = copy.deepcopy(cluster.journals[2].disk)
     for value in range(5):
         cluster.propose(0, value)
@@ -239,8 +224,7 @@ def test_a_member_whose_acknowledged_entries_were_replaced_stops() -> None:
 
 
 def test_a_member_that_lost_only_unacknowledged_entries_continues() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     acknowledged = copy.deepcopy(cluster.journals[2].disk)
     for value in range(5):
         cluster.propose(0, value)
@@ -252,8 +236,7 @@ def test_a_member_that_lost_only_unacknowledged_entries_continues() -> None:
 
 
 def test_an_acknowledged_entry_that_the_leader_has_cut_is_not_lost() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     cluster.propose(0, 0)
     settle(cluster, 0, 1, 2)
     cut = EntriesLost(cluster.term(0), incarnation_of(2), 2, 0)
@@ -264,8 +247,7 @@ def test_an_acknowledged_entry_that_the_leader_has_cut_is_not_lost() -> None:
 
 
 def test_entries_lost_by_another_incarnation_do_not_stop_this_one() -> None:
-    cluster = GuardedCluster(3)
-    elect(cluster, 0, 1, 2)
+    cluster = cluster_with_leader()
     lost = EntriesLost(cluster.term(0), "another", 99, cluster.term(0))
     cluster.step(2, inbox=((0, lost),))
     with pytest.raises(LostEntries):

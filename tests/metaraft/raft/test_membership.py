@@ -3,15 +3,11 @@
 `test_simulated_cluster.py` tests the same under faults.
 """
 
-from random import Random
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.limits import Limits, Timings
-from metaraft.raft.core import Core
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import (
     CHANGE,
@@ -31,8 +27,8 @@ from tests.metaraft.raft.library_cluster import (
     GuardedCluster,
     drop,
     elect,
-    incarnation_of,
     membership_of,
+    new_core,
     settle,
 )
 from tests.metaraft.raft.membership import change, cluster_with_leader
@@ -419,16 +415,6 @@ def test_an_unknown_change_is_a_broken_invariant(data: bytes) -> None:
 
 
 def test_an_unassigned_incarnation_stays_a_follower() -> None:
-    core = Core(
-        slot=0,
-        incarnation="0.9",
-        membership=Membership({0: SlotAssignment(incarnation_of(0))}),
-        journal=MemoryJournal(),
-        applied=0,
-        now=0.0,
-        random=Random(0),
-        timings=Timings(),
-        limits=Limits(),
-    )
+    core = new_core(0, (0,), incarnation="0.9")
     for second in range(1, 10):
         assert core.step(inbox=(), proposals=(), reads=0, now=second * ROUND_S * 10).status.state == "follower"

@@ -14,7 +14,7 @@ from metaraft.protocol.commands.uploads import CreateUpload, PutPart
 from metaraft.protocol.model import Disk
 from metaraft.storage.latency import LatencyEstimate
 from tests.calls import by_file, counting
-from tests.metaraft.cluster import cluster_folder, members_of, soon
+from tests.metaraft.cluster import running_members, soon
 from tests.metaraft.metadata import COPIES, acks, disk_id, put, put_chunks
 
 CALLS_MAX = {
@@ -70,14 +70,11 @@ async def test_commands_stay_within_their_python_calls(members, monkeypatch):
     monkeypatch.setattr(LatencyEstimate, "quick", True)
     monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     numbers = itertools.count()
-    with cluster_folder(members=members) as config:
-        async with members_of(config) as (_, client):
-            disks = [RegisterDisk(Disk(disk_id(one), f"node-{one}", f"zone-{one}", 1)) for one in (1, 2, 3)]
-            await commit_all(client, [CreateBucket("b", "", COPIES), *disks])
-            for (kind, size), calls_max in CALLS_MAX[members].items():
-                calls = await cheapest_batch(
-                    client, kind, itertools.batched(numbers, size, strict=True), size * calls_max
-                )
-                found = f"one {kind} of {size} makes {calls.total() / size} calls, and its limit is {calls_max}"
-                assert calls.total() <= size * calls_max, f"{found}:\n{by_file(calls)}"
-                assert calls.total() > size * calls_max / 2, f"{found}; lower that limit"
+    async with running_members(members=members) as (_, client):
+        disks = [RegisterDisk(Disk(disk_id(one), f"node-{one}", f"zone-{one}", 1)) for one in (1, 2, 3)]
+        await commit_all(client, [CreateBucket("b", "", COPIES), *disks])
+        for (kind, size), calls_max in CALLS_MAX[members].items():
+            calls = await cheapest_batch(client, kind, itertools.batched(numbers, size, strict=True), size * calls_max)
+            found = f"one {kind} of {size} makes {calls.total() / size} calls, and its limit is {calls_max}"
+            assert calls.total() <= size * calls_max, f"{found}:\n{by_file(calls)}"
+            assert calls.total() > size * calls_max / 2, f"{found}; lower that limit"

@@ -17,7 +17,7 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.server import compaction
 from metaraft.server.member import Member
 from metaraft.storage.stamp import database_of, read_stamp
-from tests.metaraft.cluster import SMALL, cluster_folder, identity, members_of, soon
+from tests.metaraft.cluster import SMALL, cluster_folder, identity, members_of, running_members, soon
 from tests.metaraft.metadata import put
 from tests.polling import until
 
@@ -51,22 +51,21 @@ async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy
 
     monkeypatch.setattr(compaction, "SETTLE_S", 0)
     monkeypatch.setattr(compaction.Compaction, "_follow", follow_between_writes)
-    with cluster_folder(members=1, limits=replace(SMALL, preallocate_bytes=2048 * KIB)) as config:
-        async with members_of(config) as (members, client):
-            member, file = members.running[1], database_of(config.path("meta-1"))
-            await fill(client, 600)
-            before = file.stat().st_size
-            with member.store.reader() as former:
-                await until(lambda: member.store.used_bytes < 512 * KIB)
-                assert list(former.scan(b"", b"\xff"))
-            assert file.stat().st_size < before
-            await until(lambda: not file.with_name(compaction.FOLDER).exists())
-            assert await read(client) == b"last"
-            await client.commit(put("k", b"after"), deadline=soon())
-            await until(lambda: member.store.scrub.piece(1))
-            await members.stop(1)
-            await members.start(1)
-            assert await read(client) == b"after"
+    async with running_members(members=1, limits=replace(SMALL, preallocate_bytes=2048 * KIB)) as (members, client):
+        member, file = members.running[1], database_of(members.config.path("meta-1"))
+        await fill(client, 600)
+        before = file.stat().st_size
+        with member.store.reader() as former:
+            await until(lambda: member.store.used_bytes < 512 * KIB)
+            assert list(former.scan(b"", b"\xff"))
+        assert file.stat().st_size < before
+        await until(lambda: not file.with_name(compaction.FOLDER).exists())
+        assert await read(client) == b"last"
+        await client.commit(put("k", b"after"), deadline=soon())
+        await until(lambda: member.store.scrub.piece(1))
+        await members.stop(1)
+        await members.start(1)
+        assert await read(client) == b"after"
 
 
 async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_folder(monkeypatch):
@@ -106,9 +105,8 @@ async def test_a_full_drive_only_costs_the_copy(monkeypatch, step):
         raise OSError(errno.ENOSPC, "full")
 
     monkeypatch.setattr(compaction, step, fail)
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (members, client):
-            member = members.running[1]
-            assert not await member.compaction.compact(member.ready_loop.applier)
-            await fill(client, 0)
-            assert not config.path(f"meta-1/store/{compaction.FOLDER}").exists()
+    async with running_members(members=1) as (members, client):
+        member = members.running[1]
+        assert not await member.compaction.compact(member.ready_loop.applier)
+        await fill(client, 0)
+        assert not members.config.path(f"meta-1/store/{compaction.FOLDER}").exists()

@@ -17,10 +17,9 @@ from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
+from metaraft.protocol.commands.buckets import DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.messages import SERVICE, LeaderNote, Method
-from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBuckets
 from metaraft.protocol.results import BucketDone
 from metaraft.rows.schema import LEVEL, Kind
@@ -28,80 +27,73 @@ from metaraft.server.member import Member
 from metaraft.storage import member_folder
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.member_folder import journal_directory, prepare, store_directory
-from tests.metaraft.cluster import SMALL, client_of, cluster_folder, equal_rows, identity, members_of, one_leader, soon
+from tests.metaraft.cluster import (
+    SMALL,
+    bucket_names,
+    client_of,
+    cluster_folder,
+    equal_rows,
+    identity,
+    led_by,
+    members_of,
+    new_bucket,
+    one_leader,
+    running_members,
+    soon,
+)
 from tests.metaraft.corruption import flip_row
 from tests.metaraft.server.replies import envelope
 from tests.polling import PATIENCE_S, until
 
 
-def bucket(name: str) -> CreateBucket:
-    return CreateBucket(name, "owner", Replicated(3))
-
-
-async def names(client: MetaClient) -> list[str]:
-    found = await client.read(ListBuckets(), deadline=soon())
-    return [bucket.name for bucket in found.buckets]  # type: ignore[union-attr]
-
-
 async def test_members_elect_a_leader_and_hold_the_same_rows() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client):
-            done = await client.commit(bucket("a"), deadline=soon())
-            assert isinstance(done, BucketDone)
-            found = await client.read(GetBucket("a"), deadline=soon())
-            assert isinstance(found, BucketFound)
-            assert found.bucket == done.bucket
-            statuses = await until(client.status, equal_rows)
-            assert one_leader(statuses)
-            assert client.state_time_ms >= done.bucket.created_ms > 1_700_000_000_000
-
-
-async def test_a_single_member_works_too() -> None:
-    with cluster_folder(members=1) as config:
-        async with members_of(config) as (_, client):
-            await client.commit(bucket("a"), deadline=soon())
-            assert await names(client) == ["a"]
+    async with running_members() as (_, client):
+        done = await client.commit(new_bucket("a"), deadline=soon())
+        assert isinstance(done, BucketDone)
+        found = await client.read(GetBucket("a"), deadline=soon())
+        assert isinstance(found, BucketFound)
+        assert found.bucket == done.bucket
+        statuses = await until(client.status, equal_rows)
+        assert one_leader(statuses)
+        assert client.state_time_ms >= done.bucket.created_ms > 1_700_000_000_000
 
 
 async def test_many_concurrent_commits_share_entries() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client):
-            await client.commit(Touch(), deadline=soon())
-            before = max(status.commit for status in await client.status())
-            async with trio.open_nursery() as nursery:
-                for number in range(300):
-                    nursery.start_soon(commit_one, client, f"b-{number:03}")
-            after = max(status.commit for status in await client.status())
-            assert after - before < 150
-            assert await names(client) == [f"b-{number:03}" for number in range(300)]
+    async with running_members() as (_, client):
+        await client.commit(Touch(), deadline=soon())
+        before = max(status.commit for status in await client.status())
+        async with trio.open_nursery() as nursery:
+            for number in range(300):
+                nursery.start_soon(commit_one, client, f"b-{number:03}")
+        after = max(status.commit for status in await client.status())
+        assert after - before < 150
+        assert await bucket_names(client) == [f"b-{number:03}" for number in range(300)]
 
 
 async def commit_one(client: MetaClient, name: str) -> None:
-    await client.commit(bucket(name), deadline=soon())
+    await client.commit(new_bucket(name), deadline=soon())
 
 
 async def test_the_same_key_has_one_effect_and_one_result() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client):
-            key = b"k" * 16
-            first = await client.commit(bucket("a"), key=key, deadline=soon())
-            assert await client.commit(bucket("a"), key=key, deadline=soon()) == first
-            with pytest.raises(Refused, match="already") as refused:
-                await client.commit(bucket("a"), deadline=soon())
-            assert refused.value.code == "BucketAlreadyExists"
+    async with running_members() as (_, client):
+        key = b"k" * 16
+        first = await client.commit(new_bucket("a"), key=key, deadline=soon())
+        assert await client.commit(new_bucket("a"), key=key, deadline=soon()) == first
+        with pytest.raises(Refused, match="already") as refused:
+            await client.commit(new_bucket("a"), deadline=soon())
+        assert refused.value.code == "BucketAlreadyExists"
 
 
 async def test_a_follower_names_the_leader_and_accepts_no_command() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client):
-            await client.commit(Touch(), deadline=soon())
-            statuses = await until(client.status, lambda found: all(status.leader for status in found))
-            follower = next(status for status in statuses if status.role == "follower")
-            for method, body in ((Method.COMMIT, envelope()), (Method.READ, b"")):
-                with pytest.raises(Unavailable) as refused:
-                    await ask(config, follower.name, method, body)
-                assert refused.value.code == "NotLeader"
-                assert refused.value.detail == {"leader": str(follower.leader)}
+    async with running_members() as (members, client):
+        await client.commit(Touch(), deadline=soon())
+        statuses = await until(client.status, lambda found: all(status.leader for status in found))
+        follower = next(status for status in statuses if status.role == "follower")
+        for method, body in ((Method.COMMIT, envelope()), (Method.READ, b"")):
+            with pytest.raises(Unavailable) as refused:
+                await ask(members.config, follower.name, method, body)
+            assert refused.value.code == "NotLeader"
+            assert refused.value.detail == {"leader": str(follower.leader)}
 
 
 async def ask(config: Config, member: str, method: int, body: bytes) -> bytes:
@@ -154,71 +146,54 @@ async def test_only_members_can_send_raft_messages() -> None:
 
 
 async def test_without_a_majority_nothing_is_acknowledged_and_nothing_hangs() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
-            leader = client.leader
-            assert leader is not None
-            await members.stop(*({1, 2, 3} - {leader}))
-            with pytest.raises((Unavailable, OutcomeUnknown)):
-                await client.commit(bucket("b"), deadline=trio.current_time() + 1.0)
-            with pytest.raises(Unavailable) as refused:
-                await client.read(ListBuckets(), deadline=trio.current_time() + 1.0)
-            assert refused.value.code == "NoQuorum"
-
-
-async def test_a_restarted_member_catches_up() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await client.commit(Touch(), deadline=soon())
-            leader = client.leader
-            assert leader is not None
-            away = leader % 3 + 1
-            await members.stop(away)
-            for number in range(20):
-                await client.commit(bucket(f"b-{number:02}"), deadline=soon())
-            await members.start(away)
-            await until(client.status, equal_rows)
+    async with running_members() as (members, client):
+        await client.commit(new_bucket("a"), deadline=soon())
+        leader = client.leader
+        assert leader is not None
+        await members.stop(*({1, 2, 3} - {leader}))
+        with pytest.raises((Unavailable, OutcomeUnknown)):
+            await client.commit(new_bucket("b"), deadline=trio.current_time() + 1.0)
+        with pytest.raises(Unavailable) as refused:
+            await client.read(ListBuckets(), deadline=trio.current_time() + 1.0)
+        assert refused.value.code == "NoQuorum"
 
 
 @pytest.mark.exhaustive
 async def test_after_a_restart_of_all_members_nothing_is_missing() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            for number in range(10):
-                await client.commit(bucket(f"b-{number}"), deadline=soon())
-            before = client.state_time_ms
-            await members.stop(1, 2, 3)
-            await members.start(1, 2, 3)
-            assert await names(client) == [f"b-{number}" for number in range(10)]
-            await client.commit(DeleteBucket("b-0"), deadline=soon())
-            await until(client.status, equal_rows)
-            assert client.state_time_ms >= before
+    async with running_members() as (members, client):
+        for number in range(10):
+            await client.commit(new_bucket(f"b-{number}"), deadline=soon())
+        before = client.state_time_ms
+        await members.stop(1, 2, 3)
+        await members.start(1, 2, 3)
+        assert await bucket_names(client) == [f"b-{number}" for number in range(10)]
+        await client.commit(DeleteBucket("b-0"), deadline=soon())
+        await until(client.status, equal_rows)
+        assert client.state_time_ms >= before
 
 
 @pytest.mark.exhaustive
 async def test_commits_continue_under_a_new_leader_and_no_acknowledged_one_is_lost() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            acknowledged: list[str] = []
+    async with running_members() as (members, client):
+        acknowledged: list[str] = []
 
-            async def write(worker: int) -> None:
-                for number in range(15):
-                    name = f"b-{worker}-{number:02}"
-                    await client.commit(bucket(name), deadline=soon())
-                    acknowledged.append(name)
+        async def write(worker: int) -> None:
+            for number in range(15):
+                name = f"b-{worker}-{number:02}"
+                await client.commit(new_bucket(name), deadline=soon())
+                acknowledged.append(name)
 
-            async with trio.open_nursery() as nursery:
-                for worker in range(8):
-                    nursery.start_soon(write, worker)
-                await until(client.status, lambda _: len(acknowledged) >= 30)
-                leader = client.leader
-                assert leader is not None
-                await members.stop(leader)
-            await members.start(leader)
-            assert await names(client) == sorted(acknowledged)
-            assert len(acknowledged) == 120
-            await until(client.status, equal_rows)
+        async with trio.open_nursery() as nursery:
+            for worker in range(8):
+                nursery.start_soon(write, worker)
+            await until(client.status, lambda _: len(acknowledged) >= 30)
+            leader = client.leader
+            assert leader is not None
+            await members.stop(leader)
+        await members.start(leader)
+        assert await bucket_names(client) == sorted(acknowledged)
+        assert len(acknowledged) == 120
+        await until(client.status, equal_rows)
 
 
 @dataclass(frozen=True)
@@ -238,16 +213,15 @@ class Short:
 @pytest.mark.exhaustive
 async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are_not(short: Short) -> None:
     limits = msgspec.structs.replace(SMALL, **short.limits)
-    with cluster_folder(limits=limits) as config:
-        async with members_of(config) as (_, client):
-            with pytest.raises(Unavailable) as refused:
-                await client.commit(bucket("a"), deadline=soon())
-            assert refused.value.code == short.code
-            with pytest.raises(Refused) as passed:
-                await client.commit(DeleteBucket("a"), deadline=soon())
-            assert passed.value.code == "NoSuchBucket"
-            statuses = await client.status()
-            assert short.code in {status.refusal for status in statuses}
+    async with running_members(limits=limits) as (_, client):
+        with pytest.raises(Unavailable) as refused:
+            await client.commit(new_bucket("a"), deadline=soon())
+        assert refused.value.code == short.code
+        with pytest.raises(Refused) as passed:
+            await client.commit(DeleteBucket("a"), deadline=soon())
+        assert passed.value.code == "NoSuchBucket"
+        statuses = await client.status()
+        assert short.code in {status.refusal for status in statuses}
 
 
 def fill(member, patch):
@@ -260,34 +234,33 @@ def fill(member, patch):
 async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up(leads, monkeypatch):
     monkeypatch.setattr("metaraft.snapshot.log_retention.KEEP_S", 3)
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024, journal_tail_bytes=64 * 1024)
-    with cluster_folder(limits=limits) as config:
-        async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
-            slot = client.leader if leads else client.leader % 3 + 1
+    async with running_members(limits=limits) as (members, client):
+        await client.commit(new_bucket("a"), deadline=soon())
+        slot = client.leader if leads else client.leader % 3 + 1
 
-            async def write():
-                await client.commit(Touch(b"x" * 16_000), deadline=soon())
-                return min(member.journal.first_index for other, member in members.running.items() if other != slot)
+        async def write():
+            await client.commit(Touch(b"x" * 16_000), deadline=soon())
+            return min(member.journal.first_index for other, member in members.running.items() if other != slot)
 
-            async def is_cut_and_blamed(text):
-                found = await until(client.status, lambda found: text in found[slot - 1].shortage)
-                await until(write, lambda first: first > max(one.last_index for one in found) + 10)
-                assert [one.slot for one in await client.status() if one.refusal or one.shortage] == [slot]
+        async def is_cut_and_blamed(text):
+            found = await until(client.status, lambda found: text in found[slot - 1].shortage)
+            await until(write, lambda first: first > max(one.last_index for one in found) + 10)
+            assert [one.slot for one in await client.status() if one.refusal or one.shortage] == [slot]
 
-            def free_bytes(folder):
-                return 0 if f"meta-{slot}" in folder.parts else 1 << 40
+        def free_bytes(folder):
+            return 0 if f"meta-{slot}" in folder.parts else 1 << 40
 
-            with monkeypatch.context() as snapshots:
-                for module in ("fetch", "snapshot_file"):
-                    snapshots.setattr(f"metaraft.snapshot.{module}.free_bytes", free_bytes)
-                with monkeypatch.context() as disks:
-                    fill(members.running[slot], disks)
-                    await client.commit(bucket("b"), deadline=soon())
-                    await is_cut_and_blamed(str(config.path(f"meta-{slot}")))
-                await until(members.running[slot]._fetcher.awaited_bytes)
-                await is_cut_and_blamed("enlarge it")
-            await until(client.status, equal_rows)
-            assert members.installed == [slot]
+        with monkeypatch.context() as snapshots:
+            for module in ("fetch", "snapshot_file"):
+                snapshots.setattr(f"metaraft.snapshot.{module}.free_bytes", free_bytes)
+            with monkeypatch.context() as disks:
+                fill(members.running[slot], disks)
+                await client.commit(new_bucket("b"), deadline=soon())
+                await is_cut_and_blamed(str(members.config.path(f"meta-{slot}")))
+            await until(members.running[slot]._fetcher.awaited_bytes)
+            await is_cut_and_blamed("enlarge it")
+        await until(client.status, equal_rows)
+        assert members.installed == [slot]
 
 
 @pytest.mark.sample(every=2)
@@ -295,118 +268,109 @@ async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up
 async def test_while_a_majority_is_full_all_commands_are_refused_and_reads_continue(
     leads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
-            leader = client.leader
-            assert leader is not None
-            with monkeypatch.context() as disks:
-                for slot in members.running.keys() - {leader % 3 + 1 if leads else leader}:
-                    fill(members.running[slot], disks)
+    async with running_members() as (members, client):
+        await client.commit(new_bucket("a"), deadline=soon())
+        leader = client.leader
+        assert leader is not None
+        with monkeypatch.context() as disks:
+            for slot in members.running.keys() - {leader % 3 + 1 if leads else leader}:
+                fill(members.running[slot], disks)
 
-                async def refusal() -> str:
-                    try:
-                        await client.commit(DeleteBucket("b"), deadline=soon())
-                    except (Refused, Unavailable) as error:
-                        return error.code
-                    raise AssertionError("there is no such bucket")
+            async def refusal() -> str:
+                try:
+                    await client.commit(DeleteBucket("b"), deadline=soon())
+                except (Refused, Unavailable) as error:
+                    return error.code
+                raise AssertionError("there is no such bucket")
 
-                await until(refusal, lambda code: code == "NoSpace")
-                assert await names(client) == ["a"]
-                await until(client.status, lambda found: "NoSpace" in {status.refusal for status in found})
-            await until(refusal, lambda code: code == "NoSuchBucket")
-            await client.commit(bucket("c"), deadline=soon())
+            await until(refusal, lambda code: code == "NoSpace")
+            assert await bucket_names(client) == ["a"]
+            await until(client.status, lambda found: "NoSpace" in {status.refusal for status in found})
+        await until(refusal, lambda code: code == "NoSuchBucket")
+        await client.commit(new_bucket("c"), deadline=soon())
 
 
 @pytest.mark.exhaustive
 async def test_the_log_is_cut_at_every_member_below_what_all_have() -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024, journal_cache_bytes=64 * 1024)
-    with cluster_folder(limits=limits) as config:
-        async with members_of(config) as (members, client):
+    async with running_members(limits=limits) as (members, client):
 
-            async def first_indices() -> set[int]:
-                await client.commit(Touch(b"x" * 16_000), deadline=soon())
-                return {member.journal.first_index for member in members.running.values()}
+        async def first_indices() -> set[int]:
+            await client.commit(Touch(b"x" * 16_000), deadline=soon())
+            return {member.journal.first_index for member in members.running.values()}
 
-            await until(first_indices, lambda found: min(found) > 1)
-            await members.stop(1, 2, 3)
-            await members.start(1, 2, 3)
-            await client.commit(Touch(), deadline=soon())
-            await until(client.status, equal_rows)
+        await until(first_indices, lambda found: min(found) > 1)
+        await members.stop(1, 2, 3)
+        await members.start(1, 2, 3)
+        await client.commit(Touch(), deadline=soon())
+        await until(client.status, equal_rows)
 
 
 async def test_the_log_is_cut_no_further_than_the_database_is_durable() -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024)
-    with cluster_folder(members=1, limits=limits) as config:
-        async with members_of(config) as (members, client):
-            member = members.running[1]
-            sync, durable = member.store.sync, list[int]()
+    async with running_members(members=1, limits=limits) as (members, client):
+        member = members.running[1]
+        sync, durable = member.store.sync, list[int]()
 
-            def sync_the_first_entries() -> int:
-                durable.append(min(sync(), 10))
-                return durable[-1]
+        def sync_the_first_entries() -> int:
+            durable.append(min(sync(), 10))
+            return durable[-1]
 
-            member.store.sync = sync_the_first_entries  # type: ignore[method-assign]
+        member.store.sync = sync_the_first_entries  # type: ignore[method-assign]
 
-            async def syncs() -> int:
-                await client.commit(Touch(b"x" * 16_000), deadline=soon())
-                return durable.count(10)
+        async def syncs() -> int:
+            await client.commit(Touch(b"x" * 16_000), deadline=soon())
+            return durable.count(10)
 
-            await until(syncs, lambda count: count > 1)  # the first cut up to there is done by then
-            assert member.journal.last_index > 10
-            assert 1 < member.journal.first_index <= 10
+        await until(syncs, lambda count: count > 1)  # the first cut up to there is done by then
+        assert member.journal.last_index > 10
+        assert 1 < member.journal.first_index <= 10
 
 
 async def test_the_log_is_kept_for_a_member_that_is_down() -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024)
-    with cluster_folder(limits=limits) as config:
-        async with members_of(config) as (members, client):
-            await client.commit(Touch(), deadline=soon())
-            leader = client.leader
-            assert leader is not None
-            away = leader % 3 + 1
-            await members.stop(away)
-            for _ in range(40):
-                await client.commit(Touch(b"x" * 16_000), deadline=soon())
-            assert {member.journal.first_index for member in members.running.values()} == {1}
-            await members.start(away)
-            await until(client.status, equal_rows)
+    async with running_members(limits=limits) as (members, client):
+        away = await led_by(client) % 3 + 1
+        await members.stop(away)
+        for _ in range(40):
+            await client.commit(Touch(b"x" * 16_000), deadline=soon())
+        assert {member.journal.first_index for member in members.running.values()} == {1}
+        await members.start(away)
+        await until(client.status, equal_rows)
 
 
 async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024)
-    with cluster_folder(members=1, limits=limits) as config:
-        async with members_of(config) as (members, client):
-            member, prepared = members.running[1], trio.Event()
-            sync, cut, cuts = member.store.sync, member.ready_loop.cut, list[int]()
+    async with running_members(members=1, limits=limits) as (members, client):
+        member, prepared = members.running[1], trio.Event()
+        sync, cut, cuts = member.store.sync, member.ready_loop.cut, list[int]()
 
-            def offered_meanwhile() -> int:
-                member._retention.follow(LeaderNote(1, 0, 0, retained={2: 1}), float("inf"))
-                return sync()
+        def offered_meanwhile() -> int:
+            member._retention.follow(LeaderNote(1, 0, 0, retained={2: 1}), float("inf"))
+            return sync()
 
-            def note(below: int) -> None:
-                cuts.append(below)
-                cut(below)
-                prepared.set()
+        def note(below: int) -> None:
+            cuts.append(below)
+            cut(below)
+            prepared.set()
 
-            monkeypatch.setattr(member.store, "sync", offered_meanwhile)
-            monkeypatch.setattr(member.ready_loop, "cut", note)
-            for _ in range(40):
-                await client.commit(Touch(b"x" * 16_000), deadline=soon())
-            with trio.fail_after(PATIENCE_S):
-                await prepared.wait()
-            assert cuts == [1]
+        monkeypatch.setattr(member.store, "sync", offered_meanwhile)
+        monkeypatch.setattr(member.ready_loop, "cut", note)
+        for _ in range(40):
+            await client.commit(Touch(b"x" * 16_000), deadline=soon())
+        with trio.fail_after(PATIENCE_S):
+            await prepared.wait()
+        assert cuts == [1]
 
 
 async def test_the_level_is_not_raised_above_what_all_programs_know() -> None:
-    with cluster_folder() as config:
-        async with members_of(config) as (_, client), client_of(config, OPERATOR_NAME) as operator:
-            with pytest.raises(Refused) as refused:
-                await operator.commit(RaiseLevel(LEVEL + 1), deadline=soon())
-            assert refused.value.code == "UnknownLevel"
-            assert isinstance(await client.commit(Touch(), deadline=soon()), Done)
+    async with running_members() as (members, client), client_of(members.config, OPERATOR_NAME) as operator:
+        with pytest.raises(Refused) as refused:
+            await operator.commit(RaiseLevel(LEVEL + 1), deadline=soon())
+        assert refused.value.code == "UnknownLevel"
+        assert isinstance(await client.commit(Touch(), deadline=soon()), Done)
 
 
 class FailingDisk(Disk):
@@ -424,10 +388,7 @@ class FailingDisk(Disk):
 async def test_a_member_with_a_failing_journal_ends_and_the_others_continue() -> None:
     with cluster_folder() as config:
         async with members_of(config) as (members, client):
-            await client.commit(Touch(), deadline=soon())
-            leader = client.leader
-            assert leader is not None
-            away = leader % 3 + 1
+            away = await led_by(client) % 3 + 1
             await members.stop(away)
             node = config.member[away - 1]
             disk = FailingDisk()
@@ -436,15 +397,12 @@ async def test_a_member_with_a_failing_journal_ends_and_the_others_continue() ->
                 return Journal.open(*arguments, **named, disk=disk)  # type: ignore[arg-type]
 
             member = Member(config, node, identity(config, node.name), open_journal=open_journal)
-            try:
-                with pytest.RaisesGroup(DiskFailed, flatten_subgroups=True):
-                    async with trio.open_nursery() as nursery:
-                        await nursery.start(member.run)
-                        disk.failing = True
-                        await client.commit(Touch(), deadline=soon())
-                        await trio.sleep_forever()
-            finally:
-                member.close()
+            with closing(member), pytest.RaisesGroup(DiskFailed, flatten_subgroups=True):
+                async with trio.open_nursery() as nursery:
+                    await nursery.start(member.run)
+                    disk.failing = True
+                    await client.commit(Touch(), deadline=soon())
+                    await trio.sleep_forever()
             await client.commit(Touch(), deadline=soon())
 
 
@@ -454,7 +412,7 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
 ) -> None:
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
+            await client.commit(new_bucket("a"), deadline=soon())
             await members.stop(1)
             node = config.member[0]
             store = store_directory(config, node)
@@ -469,14 +427,11 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
                     else:
                         await client.commit(DeleteBucket("a"), deadline=soon())
 
-            try:
-                with pytest.RaisesGroup(DiskFailed, flatten_subgroups=True):
-                    async with trio.open_nursery() as nursery:
-                        nursery.start_soon(member.run)
-                        await touch_it()
-                        await trio.sleep_forever()
-            finally:
-                member.close()
+            with closing(member), pytest.RaisesGroup(DiskFailed, flatten_subgroups=True):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(member.run)
+                    await touch_it()
+                    await trio.sleep_forever()
         with pytest.raises(Corrupt) as refused:
             Member(config, node, identity(config, node.name))
         assert refused.value.code == "StoreCondemned"
@@ -491,7 +446,7 @@ def test_a_member_is_created_only_once() -> None:
 async def test_a_journal_that_ends_before_its_database_ends_the_member() -> None:
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
+            await client.commit(new_bucket("a"), deadline=soon())
             await members.stop(1)
             node = config.member[0]
             shutil.rmtree(journal_directory(config, node))
@@ -502,11 +457,8 @@ async def test_a_journal_that_ends_before_its_database_ends_the_member() -> None
                 incarnation=node.incarnation,
             )
             member = Member(config, node, identity(config, node.name))
-            try:
-                with pytest.raises(DiskFailed, match="the state machine has applied"):
-                    await member.run()
-            finally:
-                member.close()
+            with closing(member), pytest.raises(DiskFailed, match="the state machine has applied"):
+                await member.run()
 
 
 async def add_setting(client, name, size):
@@ -522,19 +474,19 @@ async def add_setting(client, name, size):
 
 @pytest.mark.slow
 async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
-    with cluster_folder(members=1, limits=msgspec.structs.replace(SMALL, map_bytes=3 << 20)) as config:
-        async with members_of(config) as (members, client):
-            await client.commit(bucket("a"), deadline=soon())
-            member, count = members.running[1], 0
-            while await add_setting(client, f"s{(count := count + 1)}", 60_000):
-                await names(client)  # waits for the transaction
-                member._weigh(member._own_report())
-            (status,) = await client.status()
-            assert 0.9 <= status.database_bytes / status.map_bytes < 0.93
-            assert "trilith settings set limits.map_bytes=1GiB" in status.shortage
-            await client.commit(DeleteBucket("a"), deadline=soon())
-            await until(client.status, lambda found: not found[0].refusal)
-            await client.commit(bucket("a"), deadline=soon())
+    limits = msgspec.structs.replace(SMALL, map_bytes=3 << 20)
+    async with running_members(members=1, limits=limits) as (members, client):
+        await client.commit(new_bucket("a"), deadline=soon())
+        member, count = members.running[1], 0
+        while await add_setting(client, f"s{(count := count + 1)}", 60_000):
+            await bucket_names(client)  # waits for the transaction
+            member._weigh(member._own_report())
+        (status,) = await client.status()
+        assert 0.9 <= status.database_bytes / status.map_bytes < 0.93
+        assert "trilith settings set limits.map_bytes=1GiB" in status.shortage
+        await client.commit(DeleteBucket("a"), deadline=soon())
+        await until(client.status, lambda found: not found[0].refusal)
+        await client.commit(new_bucket("a"), deadline=soon())
 
 
 @pytest.mark.slow
@@ -542,7 +494,7 @@ async def test_a_member_whose_map_is_full_says_so_and_catches_up_with_a_larger_o
     with cluster_folder() as config:
         async with members_of(config) as (members, client):
             await members.stop(3)
-            await client.commit(bucket("a"), deadline=soon())
+            await client.commit(new_bucket("a"), deadline=soon())
             for number in range(20):
                 assert await add_setting(client, f"s{number}", 60_000)
             members.config = msgspec.structs.replace(config, limits=msgspec.structs.replace(SMALL, map_bytes=1 << 19))

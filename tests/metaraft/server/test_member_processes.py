@@ -18,12 +18,20 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
-from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.buckets import BucketsFound, GetBucket, ListBuckets
+from metaraft.protocol.queries.buckets import GetBucket, ListBuckets
 from tests.load import load_in_tasks
-from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon
+from tests.metaraft.cluster import (
+    Processes,
+    bucket_names,
+    client_of,
+    cluster_folder,
+    equal_rows,
+    led_by,
+    new_bucket,
+    processes_of,
+    soon,
+)
 from tests.metaraft.server.no_pickle import UNPICKLED
 from tests.polling import until
 from trilith import __version__
@@ -45,36 +53,13 @@ async def running(program: list[str] | None = None) -> AsyncIterator[tuple[Confi
             yield config, processes, client
 
 
-def bucket(name: str) -> CreateBucket:
-    return CreateBucket(name, "owner", Replicated(3))
-
-
-async def names(client: MetaClient) -> list[str]:
-    """All buckets, page by page."""
-    names: list[str] = []
-    more = True
-    while more:
-        found = await client.read(ListBuckets(after=names[-1] if names else ""), deadline=soon())
-        assert isinstance(found, BucketsFound)
-        names += [bucket.name for bucket in found.buckets]
-        more = found.more
-    return names
-
-
-async def led_by(client: MetaClient) -> int:
-    """The leader, after a commit through it."""
-    await client.commit(Touch(), deadline=soon())
-    assert client.leader is not None
-    return client.leader
-
-
 async def test_killed_leaders_lose_nothing_and_recover() -> None:
     async with running() as (_, processes, client):
         acknowledged: list[str] = []
 
         async def write(worker: int, number: int) -> None:
             name = f"b-{worker}-{number:05}"
-            await client.commit(bucket(name), deadline=soon())
+            await client.commit(new_bucket(name), deadline=soon())
             acknowledged.append(name)
 
         async with load_in_tasks(*(partial(write, worker) for worker in range(4))):
@@ -84,7 +69,7 @@ async def test_killed_leaders_lose_nothing_and_recover() -> None:
                 assert await led_by(client) != leader
                 processes.start(leader)
                 await until(client.status, lambda found: all(status.role != "unreachable" for status in found))
-        found = await names(client)
+        found = await bucket_names(client)
         missing = set(acknowledged) - set(found)
         assert not missing
         assert len(found) == len(acknowledged)  # each exactly once, and nothing else
@@ -94,13 +79,13 @@ async def test_killed_leaders_lose_nothing_and_recover() -> None:
 async def test_after_a_kill_of_all_members_no_acknowledged_write_is_missing() -> None:
     async with running() as (_, processes, client):
         for number in range(20):
-            await client.commit(bucket(f"b-{number:02}"), deadline=soon())
+            await client.commit(new_bucket(f"b-{number:02}"), deadline=soon())
         for slot in (1, 2, 3):
             processes.signal(signal.SIGKILL, slot)
         for slot in (1, 2, 3):
             await processes.wait(slot)
         processes.start(1, 2, 3)
-        assert await names(client) == [f"b-{number:02}" for number in range(20)]
+        assert await bucket_names(client) == [f"b-{number:02}" for number in range(20)]
 
 
 @pytest.mark.guarantee
@@ -110,12 +95,12 @@ async def test_a_paused_leader_returns_no_stale_state_when_it_resumes() -> None:
         async with client_of(config) as stubborn:
             await stubborn.channel(leader).wait_connected()
             processes.signal(signal.SIGSTOP, leader)
-            await client.commit(bucket("written-meanwhile"), deadline=soon())
+            await client.commit(new_bucket("written-meanwhile"), deadline=soon())
             found: list[list[str]] = []
 
             async def ask() -> None:
                 stubborn.leads(leader)  # the client still takes the paused one for the leader
-                found.append(await names(stubborn))
+                found.append(await bucket_names(stubborn))
 
             async with trio.open_nursery() as nursery:
                 for _ in range(20):
@@ -132,7 +117,7 @@ async def test_a_lost_response_is_retried_under_its_key_and_has_one_effect() -> 
         results: list[object] = []
 
         async def write() -> None:
-            results.append(await client.commit(bucket("once"), deadline=soon()))
+            results.append(await client.commit(new_bucket("once"), deadline=soon()))
 
         processes.signal(signal.SIGSTOP, leader)  # the command reaches its socket, and no response arrives
         async with trio.open_nursery() as nursery:
@@ -140,7 +125,7 @@ async def test_a_lost_response_is_retried_under_its_key_and_has_one_effect() -> 
             await trio.testing.wait_all_tasks_blocked()
             await processes.kill(leader)
         assert len(results) == 1
-        assert await names(client) == ["once"]
+        assert await bucket_names(client) == ["once"]
 
 
 @pytest.mark.guarantee
@@ -150,25 +135,25 @@ async def test_with_two_members_down_all_requests_are_refused_within_the_deadlin
         for slot in {1, 2, 3} - {leader}:
             await processes.kill(slot)
         with pytest.raises((Unavailable, OutcomeUnknown)):
-            await client.commit(bucket("a"), deadline=trio.current_time() + 3.0)
+            await client.commit(new_bucket("a"), deadline=trio.current_time() + 3.0)
         with pytest.raises(Unavailable):
             await client.read(ListBuckets(), deadline=trio.current_time() + 3.0)
 
 
 async def test_members_shut_down_cleanly_and_start_again() -> None:
     async with running() as (_, processes, client):
-        await client.commit(bucket("a"), deadline=soon())
+        await client.commit(new_bucket("a"), deadline=soon())
         await until(client.status, equal_rows)  # all serve
         processes.signal(signal.SIGTERM, 1, 2, 3)
         assert [await processes.wait(slot) for slot in (1, 2, 3)] == [RoleExit.DONE] * 3
         processes.start(1, 2, 3)
-        assert await names(client) == ["a"]
+        assert await bucket_names(client) == ["a"]
 
 
 async def test_nothing_is_ever_unpickled() -> None:
     async with running(NO_PICKLE) as (_, processes, client):
         for number in range(10):
-            await client.commit(bucket(f"b-{number}"), deadline=soon())
+            await client.commit(new_bucket(f"b-{number}"), deadline=soon())
         leader = await led_by(client)
         await processes.kill(leader)
         await led_by(client)
@@ -198,12 +183,12 @@ async def test_members_that_cannot_write_serve_reads_and_restart_when_they_can(m
     with cluster_folder(members=members) as config, processes_of(config, [*FAILING[:2], str(code)]) as processes:
         processes.start(*range(1, members + 1))
         async with client_of(config) as client:
-            await client.commit(bucket("a"), deadline=soon())
+            await client.commit(new_bucket("a"), deadline=soon())
             await (flag := trio.Path(config.base, "fail")).touch()
             with pytest.raises((Unavailable, OutcomeUnknown)):
-                await client.commit(bucket("b"), deadline=soon())
+                await client.commit(new_bucket("b"), deadline=soon())
             with pytest.raises(Unavailable, match="takes no writes") as refused:
-                await client.commit(bucket("c"), deadline=soon())
+                await client.commit(new_bucket("c"), deadline=soon())
             assert refused.value.code == refusal
             await client.read(GetBucket("a"), deadline=soon())
             found = await until(client.status, lambda found: all(one.role != "unreachable" for one in found))
@@ -211,16 +196,16 @@ async def test_members_that_cannot_write_serve_reads_and_restart_when_they_can(m
             await flag.unlink()
             assert {await processes.wait(slot) for slot in waiting} == {RoleExit.AGAIN}
             processes.start(*waiting)
-            await client.commit(bucket("c"), deadline=soon())
+            await client.commit(new_bucket("c"), deadline=soon())
 
 
 async def test_a_disk_error_ends_a_member_with_peers_for_good() -> None:
     program = [FAILING[0], FAILING[1], str(errno.EIO)]
     async with running(program) as (config, processes, client):
-        await client.commit(bucket("a"), deadline=soon())
+        await client.commit(new_bucket("a"), deadline=soon())
         (Path(config.base) / "fail").touch()
         with pytest.raises((Unavailable, OutcomeUnknown)):
-            await client.commit(bucket("b"), deadline=trio.current_time() + 2)
+            await client.commit(new_bucket("b"), deadline=trio.current_time() + 2)
 
         async def ended() -> list[int]:
             await client.status()

@@ -10,12 +10,10 @@ import trio
 
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.buckets import DeleteBucket
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import LogEnd, MemberStatus, encode
-from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
@@ -24,18 +22,9 @@ from metaraft.server.member import Member
 from metaraft.server.read_only import ReadOnlyMember, readable_index
 from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.member_folder import store_directory
-from tests.metaraft.cluster import client_of, cluster_folder, identity, members_of, soon
+from tests.metaraft.cluster import bucket_names, client_of, cluster_folder, identity, members_of, new_bucket, soon
 from tests.metaraft.databases import new_store, run
 from tests.polling import until
-
-
-def bucket(name: str) -> CreateBucket:
-    return CreateBucket(name, "owner", Replicated(3))
-
-
-async def names(client) -> list[str]:
-    found = await client.read(ListBuckets(), deadline=soon())
-    return [bucket.name for bucket in found.buckets]  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -96,13 +85,13 @@ async def test_a_read_only_member_serves_what_only_its_journal_has():
         (node,) = config.member
         empty = (database := store_directory(config, node) / DATA_FILE).read_bytes()
         async with members_of(config) as (_, client):
-            for command in (bucket("a"), bucket("b"), DeleteBucket("a")):
+            for command in (new_bucket("a"), new_bucket("b"), DeleteBucket("a")):
                 await client.commit(command, deadline=soon())
         database.write_bytes(empty)
         with closing(ReadOnlyMember(config, node, identity(config, node.name), OSError(errno.EROFS, ""))) as member:
             async with trio.open_nursery() as nursery, client_of(config) as client:
                 await nursery.start(member.run)
-                assert await names(client) == ["b"]
+                assert await bucket_names(client) == ["b"]
                 with pytest.raises(Unavailable, match="Read-only file system"):
                     await client.commit(DeleteBucket("b"), deadline=soon())
                 nursery.cancel_scope.cancel()
@@ -127,17 +116,17 @@ async def test_the_only_member_answers_reads_while_its_database_and_its_journal_
         with closing(Member(config, node, identity(config, node.name))) as member:
             async with trio.open_nursery() as nursery, client_of(config) as client:
                 await nursery.start(member.run)
-                assert await names(client) == []
+                assert await bucket_names(client) == []
                 try:
                     hang(member.store.scrub, "commit")
-                    await client.commit(bucket("a"), deadline=soon())
+                    await client.commit(new_bucket("a"), deadline=soon())
                     hang(member.journal, "sync")
-                    nursery.start_soon(lambda: client.commit(bucket("b"), deadline=soon()))
-                    await until(lambda: names(client), lambda _: "sync" in hung)
-                    assert await names(client) == ["a"]
+                    nursery.start_soon(lambda: client.commit(new_bucket("b"), deadline=soon()))
+                    await until(lambda: bucket_names(client), lambda _: "sync" in hung)
+                    assert await bucket_names(client) == ["a"]
                 finally:
                     thawed.set()
-                await until(lambda: names(client), lambda found: found == ["a", "b"])
+                await until(lambda: bucket_names(client), lambda found: found == ["a", "b"])
                 nursery.cancel_scope.cancel()
 
 

@@ -2,7 +2,6 @@
 or the snapshot and a log that starts there, and the next start completes it; term and vote stay."""
 
 import itertools
-from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -15,7 +14,7 @@ from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.install import MARKER_FILE, finish, mark, next_file
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from tests.metaraft.journal.model import FOLDER, JournalModel, State, open_on, state_of
-from tests.metaraft.power_cuts import cuts
+from tests.metaraft.power_cuts import cuts, moments
 
 MEMBER = FOLDER.parent
 DATABASE = MEMBER / "store" / DATA_FILE
@@ -73,21 +72,6 @@ def start(disk: MemoryDisk) -> tuple[State, bytes | None]:
 BEGUN_ANEW = State(((50, 6, b""),), 7, 1), NEW
 
 
-def after_each_call(disk: MemoryDisk, act: Callable[[], object]) -> list[MemoryDisk]:
-    """The disk before each call that changes it, and at the end."""
-    seen: list[MemoryDisk] = []
-
-    def note(name: str) -> None:
-        if name != "read":
-            seen.append(disk.copy())
-
-    disk.on_call = note
-
-    act()
-    disk.on_call = lambda name: None
-    return [*seen, disk.copy()]
-
-
 def test_a_start_installs_a_marked_snapshot_and_the_next_one_does_nothing() -> None:
     twin = marked()
     disk = twin.disk.kill()
@@ -99,9 +83,9 @@ def test_a_start_installs_a_marked_snapshot_and_the_next_one_does_nothing() -> N
 def test_a_start_interrupted_anywhere_is_completed_by_the_next_one() -> None:
     twin = marked()
     disk = twin.disk.kill()
-    moments = after_each_call(disk, lambda: start(disk))
-    assert len(moments) > 10
-    for moment in moments:
+    seen = moments(lambda: start(disk), disk)
+    assert len(seen) > 10
+    for moment, _ in seen:
         for crashed in (moment.kill(), *cuts(moment)):
             assert start(crashed) == BEGUN_ANEW
 
@@ -136,8 +120,8 @@ def test_an_interrupted_marker_is_complete_or_missing() -> None:
     twin = lagging()
     put(twin.disk, next_file(MEMBER), NEW)
     as_before = state_of(twin.journal), OLD
-    moments = after_each_call(twin.disk, lambda: mark(MEMBER, COPY, twin.journal, twin.disk))
-    ends = [start(crashed) for moment in moments for crashed in (moment.kill(), *cuts(moment))]
+    seen = moments(lambda: mark(MEMBER, COPY, twin.journal, twin.disk), twin.disk)
+    ends = [start(crashed) for moment, _ in seen for crashed in (moment.kill(), *cuts(moment))]
     assert all(end in (as_before, BEGUN_ANEW) for end in ends)
     assert ends[0] == as_before
     assert ends[-1] == BEGUN_ANEW

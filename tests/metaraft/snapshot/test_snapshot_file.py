@@ -20,6 +20,7 @@ from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.snapshot import row_sums
 from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snapshot, require_room, verify_snapshot
 from metaraft.storage.database import Store
+from tests.metaraft.corruption import writing
 from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
 from tests.polling import PATIENCE_S, block_until
@@ -179,10 +180,7 @@ def test_corrupt_rows_in_the_source_are_detected(tmp_path: Path, change: object,
     store, _ = filled(tmp_path / "store", 50)
     assert callable(change)
     store.close()
-    with (
-        lmdb.open(str(tmp_path / "store"), lib_version=LMDB_MAJOR, map_size=256 * MIB) as env,
-        env.begin(write=True) as txn,
-    ):
+    with writing(tmp_path / "store") as txn:
         change(txn)
     store = open_store(tmp_path / "store")
     with pytest.raises(Corrupt) as caught:

@@ -19,7 +19,7 @@ from metaraft.protocol.queries.objects import ListObjects, ObjectsFound
 from metaraft.protocol.results import BucketDone, Dereferenced, Failed, GarbageMarked, LeaseGranted, ObjectDone, Result
 from metaraft.rows.schema import Kind
 from metaraft.state.machine import RESULT_KEPT_MS
-from tests.metaraft.metadata import COPIES, Metadata, chunk_id, disk_id, envelope, etag, put, put_chunks
+from tests.metaraft.metadata import COPIES, Metadata, chunk_id, disk_id, envelope, error_code, etag, put, put_chunks
 
 BUCKETS = ("a", "b")
 KEYS = ("k", "l")
@@ -213,8 +213,7 @@ class World(RuleBasedStateMachine):
         if bucket is None:
             assert isinstance(result, Failed)
         elif len(counted) < scheme.write_quorum or not fresh:
-            assert isinstance(result, Failed)
-            assert result.code == "PutAgain"
+            assert error_code(result) == "PutAgain"
         else:
             new = Object(command.etag, command.size, "", upload.names, scheme)
             self.finish(upload.bucket, upload.key, new, result)
@@ -252,9 +251,7 @@ class World(RuleBasedStateMachine):
             return
         horizon = max(0, self.metadata.machine.revision() - back)
         for command in (Dereference(limit, steward[0]), MarkGarbage(horizon, limit, epoch=steward[0])):
-            result = self.do(command)
-            assert isinstance(result, Failed)
-            assert result.code == "StaleSteward"
+            assert error_code(self.do(command)) == "StaleSteward"
 
     @rule(limit=st.integers(1, 4))
     def dereference(self, limit: int, epoch: int = 0) -> None:

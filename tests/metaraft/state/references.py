@@ -8,7 +8,7 @@ from metaraft.protocol.results import Converted
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind
 from tests.metaraft.metadata import Metadata
 from tests.metaraft.state.model import Counts
-from tests.metaraft.versions import chunk_rows, counted, decode, given_up, part_rows, trash_rows
+from tests.metaraft.versions import chunk_rows, counted, decode, part_rows, trashed
 
 
 def recount(metadata: Metadata) -> Counts:
@@ -31,12 +31,7 @@ def recount(metadata: Metadata) -> Counts:
         rows = part_rows(metadata, upload_id)
         for number in numbers:
             found += counted(rows[number].head.scheme, rows[number].chunks)
-    total = Counter(found)
-    for trash in trash_rows(metadata):
-        for part in trash.parts:
-            total += counted(part.scheme, part.chunks)
-    for stored in given_up(metadata).values():
-        total += counted(stored.head.scheme, stored.chunks)
+    total = found + trashed(metadata)
     rows = chunk_rows(metadata)
     assert {place: row.count for place, row in rows.items() if row.count} == total
     assert sum(row.count == 0 for row in rows.values()) == sum(key[0] == Kind.ZERO for key, _ in metadata.rows.items())

@@ -9,11 +9,11 @@ from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.iam.model import BUCKET_POLICY
 from metaraft.protocol.model import Bucket, Versioning, Which
 from metaraft.protocol.queries.buckets import BucketFound, BucketSettingFound, GetBucket, GetBucketSetting
-from metaraft.protocol.results import Failed, ObjectDone, UploadDone
+from metaraft.protocol.results import ObjectDone, UploadDone
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import Kind
 from metaraft.state.buckets import SETTING_BYTES_MAX, SETTINGS_MAX
-from tests.metaraft.metadata import COPIES, Metadata, put, with_bucket
+from tests.metaraft.metadata import COPIES, Metadata, error_of, put, with_bucket
 
 
 def bucket(metadata: Metadata, name: str = "b") -> Bucket:
@@ -43,12 +43,6 @@ def test_versioning_is_off_until_it_is_enabled_and_then_never_again() -> None:
         assert versioning != "off"
         assert metadata.do(SetVersioning("b", versioning)) == Done(2 + number)
         assert bucket(metadata).versioning == versioning
-
-
-def test_versioning_may_be_suspended_before_it_was_ever_enabled() -> None:
-    metadata = with_bucket()
-    metadata.do(SetVersioning("b", "suspended"))
-    assert bucket(metadata).versioning == "suspended"
 
 
 def test_setting_the_present_versioning_changes_nothing() -> None:
@@ -205,9 +199,7 @@ def test_a_command_authorized_on_a_bucket_is_refused_once_another_has_its_name()
     for again in (False, True):
         if again:
             metadata.do(CreateBucket("b", "other", COPIES))
-        found = metadata.do(SetVersioning("b", "enabled"), buckets=first)
-        assert isinstance(found, Failed)
-        assert (found.kind, found.code) == ("refused", "NoSuchBucket")
+        assert error_of(metadata.do(SetVersioning("b", "enabled"), buckets=first)) == ("refused", "NoSuchBucket")
     assert bucket(metadata).versioning == "off"
 
 
@@ -218,9 +210,7 @@ def test_a_command_authorized_by_earlier_rules_has_no_effect_and_can_be_repeated
         metadata.machine.revision()
     )
     versioning, key = SetVersioning("b", "enabled"), bytes(16)
-    found = metadata.do(versioning, key=key, access_revision=before)
-    assert isinstance(found, Failed)
-    assert (found.kind, found.code) == ("unavailable", "AccessChanged")
+    assert error_of(metadata.do(versioning, key=key, access_revision=before)) == ("unavailable", "AccessChanged")
     assert isinstance(metadata.do(versioning, key=key, access_revision=access_revision(metadata.rows)), Done)
 
 

@@ -81,12 +81,14 @@ def test_an_invalid_disk_is_refused(disk: Disk) -> None:
     assert Metadata().code(RegisterDisk(disk)) == "InvalidDisk"
 
 
-def test_the_number_of_disks_is_limited() -> None:
+def test_the_number_of_disks_is_limited_and_replaced_ones_do_not_count() -> None:
     metadata = Metadata()
     for number in range(DISKS_MAX):
         metadata.do(RegisterDisk(Disk(number.to_bytes(16, "big"), "n", "z", 1)))
     assert metadata.code(RegisterDisk(Disk(b"x" * 16, "n", "z", 1))) == "TooManyDisks"
     assert isinstance(metadata.do(RegisterDisk(Disk(bytes(16), "moved", "z", 1))), Done)
+    assert isinstance(metadata.do(ReplaceDisk(bytes(16), Disk(b"x" * 16, "n", "z", 1), ())), Done)
+    assert metadata.code(RegisterDisk(Disk(b"y" * 16, "n", "z", 1))) == "TooManyDisks"
 
 
 # ---- replacement
@@ -148,14 +150,6 @@ def test_a_replacement_based_on_outdated_disks_is_refused() -> None:
     replace(metadata, 2, 5)
     assert metadata.code(ReplaceDisk(disk_id(1), new, (disk_id(2), disk_id(3)))) == "DisksChanged"
     assert metadata.code(ReplaceDisk(disk_id(2), new, ())) == "NoSuchDisk"
-
-
-def test_replaced_disks_do_not_count_towards_the_limit() -> None:
-    metadata = Metadata()
-    for number in range(DISKS_MAX):
-        metadata.do(RegisterDisk(Disk(number.to_bytes(16, "big"), "n", "z", 1)))
-    assert isinstance(metadata.do(ReplaceDisk(bytes(16), Disk(b"x" * 16, "n", "z", 1), ())), Done)
-    assert metadata.code(RegisterDisk(Disk(b"y" * 16, "n", "z", 1))) == "TooManyDisks"
 
 
 # ---- the count of under-replicated chunks

@@ -20,6 +20,7 @@ from tests.metaraft.metadata import (
     acks,
     chunk_id,
     envelope,
+    error_code,
     etag,
     key_of,
     put,
@@ -35,9 +36,7 @@ def current(metadata: Metadata, key: str, bucket: str = "b") -> Version:
 
 
 def missing(metadata: Metadata, key: str, bucket: str = "b") -> str:
-    found = metadata.ask(GetObject(bucket, key))
-    assert isinstance(found, Failed), found
-    return found.code
+    return error_code(metadata.ask(GetObject(bucket, key)))
 
 
 def usage(metadata: Metadata, bucket: str = "b") -> Usage:

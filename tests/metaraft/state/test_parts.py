@@ -7,9 +7,9 @@ from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Checksum, Coded, PartHead, Replicated, Upload, Usage, Which
-from metaraft.protocol.results import Failed, PartDone
+from metaraft.protocol.results import PartDone
 from metaraft.state.parts import PART_REFERENCES_MAX
-from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, chunk_id, put, put_chunks, with_bucket
+from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, chunk_id, error_of, put, put_chunks, with_bucket
 from tests.metaraft.versions import (
     assembled,
     begin,
@@ -104,9 +104,7 @@ def test_invalid_parts_are_refused() -> None:
         for command in commands:
             assert metadata.code(command) == code, command
     few = replace(good, chunks=(replace(good.chunks[0], acks=acks(1)),))
-    result = metadata.do(few)
-    assert isinstance(result, Failed)
-    assert (result.kind, result.code) == ("unavailable", "PutAgain")
+    assert error_of(metadata.do(few)) == ("unavailable", "PutAgain")
     for number in (1, 10_000):
         assert isinstance(metadata.do(replace(good, number=number)), PartDone)
 
@@ -181,9 +179,7 @@ def test_a_copied_part_needs_the_version_that_was_read() -> None:
     read = chunked(metadata)
     newer = made(metadata, put("s", b"inline")).revision
     command = copy_command(upload, 1, ("b", "s", read), 0, 300)
-    result = metadata.do(command)
-    assert isinstance(result, Failed)
-    assert (result.kind, result.code) == ("unavailable", "SourceChanged")
+    assert error_of(metadata.do(command)) == ("unavailable", "SourceChanged")
     assert metadata.code(replace(command, source_revision=newer, stop=6)) == "BadBody"
     marker = made(metadata, DeleteObject("b", "s")).revision
     assert metadata.code(command) == "NoSuchKey"

@@ -22,6 +22,8 @@ from tests.metaraft.metadata import (
     batch,
     encode,
     envelope,
+    error_code,
+    error_of,
     key_of,
     put,
     put_chunks,
@@ -69,16 +71,13 @@ def test_a_refusal_does_not_depend_on_the_unicode_version_of_python() -> None:
     key = "é \U0001fae9 \U0002ebf0"  # of different Unicode versions: `repr` escapes them or not
     metadata.do(put(key))
     refusal = metadata.do(put(key, condition=Condition(if_none_match=("*",))))
-    assert isinstance(refusal, Failed)
-    assert refusal.code == "PreconditionFailed"
+    assert error_code(refusal) == "PreconditionFailed"
     assert refusal.message.isascii()
 
 
 def test_an_unavailable_command_may_be_retried_with_the_same_idempotency_key() -> None:
     metadata = with_bucket(disks=2)
-    failed = metadata.do(put_chunks("k", ["c"], acks(1)), key=key_of(77))
-    assert isinstance(failed, Failed)
-    assert (failed.kind, failed.code) == ("unavailable", "PutAgain")
+    assert error_of(metadata.do(put_chunks("k", ["c"], acks(1)), key=key_of(77))) == ("unavailable", "PutAgain")
     assert isinstance(metadata.do(put_chunks("k", ["c"], acks(1, 2)), key=key_of(77)), ObjectDone)
 
 
@@ -89,17 +88,13 @@ def test_a_result_is_kept_a_minute_after_not_after_and_then_the_command_is_too_l
     metadata.now_ms = not_after + RESULT_KEPT_MS
     assert metadata.do(put("k"), key=key_of(77), not_after_ms=not_after) == first
     metadata.now_ms += 60_000
-    late = metadata.do(put("k"), key=key_of(77), not_after_ms=not_after)
-    assert isinstance(late, Failed)
-    assert late.code == "TooLate"
+    assert error_code(metadata.do(put("k"), key=key_of(77), not_after_ms=not_after)) == "TooLate"
 
 
 def test_a_command_is_in_time_until_not_after_inclusive() -> None:
     metadata = Metadata()
     assert isinstance(metadata.do(Touch(), not_after_ms=metadata.now_ms), Done)
-    late = metadata.do(Touch(), not_after_ms=metadata.now_ms - 1)
-    assert isinstance(late, Failed)
-    assert late.code == "TooLate"
+    assert error_code(metadata.do(Touch(), not_after_ms=metadata.now_ms - 1)) == "TooLate"
 
 
 def test_expired_results_are_deleted_faster_than_new_ones_are_added() -> None:
@@ -188,15 +183,13 @@ def test_invalid_idempotency_keys_and_a_not_after_too_far_ahead_are_refused() ->
 def test_another_space_is_refused() -> None:
     metadata = Metadata()
     (refusal,) = metadata.enter([envelope(Touch(), key_of(1), START_MS, space=2)])
-    assert isinstance(refusal, Failed)
-    assert refusal.code == "NoSuchSpace"
+    assert error_code(refusal) == "NoSuchSpace"
 
 
 def test_command_version_0_is_refused_and_an_unknown_one_stops_the_member() -> None:
     metadata = Metadata()
     (refusal,) = metadata.enter([envelope(Touch(), key_of(1), START_MS, version=0)])
-    assert isinstance(refusal, Failed)
-    assert refusal.code == "UnknownLevel"
+    assert error_code(refusal) == "UnknownLevel"
     with pytest.raises(UnknownMeaning, match=f"version {LEVEL + 1}"):
         metadata.enter([envelope(Touch(), key_of(1), START_MS, version=LEVEL + 1)])
 

@@ -10,10 +10,10 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Assembled, Checksum, ChecksumAlgorithm, Upload, Usage, Versioning, Which
-from metaraft.protocol.results import Failed, ObjectDone, UploadDone
+from metaraft.protocol.results import ObjectDone, UploadDone
 from metaraft.rows.schema import Assembly, Kind, PartRows
 from metaraft.state.buckets import UPLOADS_ENDED_MAX
-from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, etag, put, put_chunks, with_bucket
+from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, error_of, etag, put, put_chunks, with_bucket
 from tests.metaraft.versions import (
     NONCE,
     assembled,
@@ -138,9 +138,7 @@ def test_completing_is_refused_if_parts_changed_since_they_were_checked() -> Non
     upload = begin(metadata)
     put_parts(metadata, upload, {1: ["x"]})
     for generation in (0, 2):
-        result = metadata.do(complete_command(upload, [1], generation))
-        assert isinstance(result, Failed)
-        assert (result.kind, result.code) == ("unavailable", "UploadChanged")
+        assert error_of(metadata.do(complete_command(upload, [1], generation))) == ("unavailable", "UploadChanged")
     assert made(metadata, complete_command(upload, [1], 1)).size == 100
 
 

@@ -1,4 +1,4 @@
-"""Versions and uploads beside a model, as a state machine of Hypothesis."""
+"""Versions, uploads and their queries beside a model, as a state machine of Hypothesis."""
 
 from collections import Counter
 from dataclasses import replace
@@ -14,9 +14,22 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Assembled, DeleteMarker, Disk, Replicated, Upload, Usage, Versioning, Which
+from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, ListVersions, PartsFound
+from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads, StaleUploadsFound
 from metaraft.protocol.results import Dereferenced, Failed, GarbageMarked, ObjectDone, PartDone, Result, UploadDone
 from metaraft.rows.schema import Assembly, Kind, scheme_bytes
-from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, envelope, etag, put, put_chunks
+from tests.metaraft.metadata import (
+    COPIES,
+    Metadata,
+    acks,
+    chunk_id,
+    disk_id,
+    envelope,
+    error_code,
+    etag,
+    put,
+    put_chunks,
+)
 from tests.metaraft.state.model import Counts, ModelUpload, ModelVersion, Run, Shared, cut, whole_chunks
 from tests.metaraft.versions import (
     NONCE,
@@ -323,8 +336,7 @@ class World(RuleBasedStateMachine):
         if shared is not None and shared.answer.revision in [made.revision for made in self.history[place]]:
             assert result == shared.answer
         else:
-            assert isinstance(result, Failed)
-            assert result.code == "NoSuchUpload"
+            assert error_code(result) == "NoSuchUpload"
 
     @rule(data=st.data(), after=st.sampled_from([None, 0, 1]))
     def abort(self, data: st.DataObject, after: int | None) -> None:
@@ -460,3 +472,51 @@ class World(RuleBasedStateMachine):
         assert {place: row.count for place, row in rows.items() if row.count} == dict(expected)
         assert not any(row.garbage and row.count for row in rows.values())
         assert self.rows_of(Kind.ZERO) == sum(row.count == 0 for row in rows.values())
+
+    # ---- invariants of queries
+
+    @invariant()
+    def listings_are_the_models(self) -> None:
+        for bucket in BUCKETS:
+            pages = [self.metadata.ask(ListVersions(bucket, limit=2))]
+            while after := pages[-1].next_after:
+                pages.append(self.metadata.ask(ListVersions(bucket, "", "", *after, limit=2)))
+            listed = [one for page in pages for one in page.versions]
+            assert [(one.key, one.revision, one.null, one.delete_marker, one.latest) for one in listed] == [
+                (key, made.revision, made.null, made.marker, place == 0)
+                for key in KEYS
+                for place, made in enumerate(self.history[bucket, key])
+            ]
+            current = [(key, made.revision) for key in KEYS if (made := self.current((bucket, key)))]
+            assert [(one.key, one.revision) for one in self.metadata.ask(ListObjects(bucket)).objects] == current
+
+    @invariant()
+    def every_version_is_found_by_its_name(self) -> None:
+        for place, history in self.history.items():
+            if not any(made.null for made in history):
+                assert isinstance(self.metadata.ask(GetObject(*place, which=Which())), Failed)
+            for made in history:
+                found = self.metadata.ask(GetObject(*place, which=Which(None if made.null else made.revision)))
+                assert (found.version.revision, found.version.null) == (made.revision, made.null)
+                assert found.current == (made is history[0])
+                parts = self.parts_of(made.upload_id) if made.upload_id else {}
+                filled = [number for number, run in parts.items() if run.size]  # a read may skip an empty part
+                assert [part.head.number for part in found.parts if part.head.size] == filled
+                if returned := tuple(part.head.number for part in found.parts):
+                    by_number = self.metadata.ask(GetParts(made.upload_id, returned))
+                    assert by_number == PartsFound(found.parts, found.holders)
+
+    @invariant()
+    def every_upload_is_listed_with_its_parts(self) -> None:
+        begun = sorted(
+            (bucket, one.key, one.upload_id) for bucket, one in self.begun if one.upload_id in self.under_way
+        )
+        listed = [(bucket, one) for bucket in BUCKETS for one in self.metadata.ask(ListUploads(bucket)).uploads]
+        assert [(bucket, one.key, one.upload_id) for bucket, one in listed] == begun
+        assert self.metadata.ask(ListStaleUploads(self.metadata.now_ms + 1)) == StaleUploadsFound(tuple(begun), None)
+        for bucket, key, upload_id in begun:
+            under_way = self.under_way[upload_id]
+            assert self.metadata.ask(GetUpload(bucket, key, upload_id)).upload.generation == under_way.generation
+            parts = self.metadata.ask(ListParts(bucket, key, upload_id)).parts
+            assert [part.number for part in parts] == sorted(under_way.parts)
+            assert isinstance(self.metadata.ask(GetParts(upload_id, tuple(under_way.parts) or (1,))), Failed)

@@ -6,6 +6,8 @@ import shutil
 import subprocess
 import sys
 import threading
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import lmdb
@@ -30,8 +32,16 @@ from metaraft.rows.schema import Kind, successor
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.database import Store
 from metaraft.storage.quarantine import quarantine
+from tests.metaraft.corruption import writing
 from tests.metaraft.databases import CLUSTER, SMALL, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.metadata import COPIES, START_MS, LogEntry, ask, batch, encode, envelope, key_of, put
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[Store]:
+    """A new database in the folder `s` of `tmp_path`."""
+    with closing(new_store(tmp_path / "s")) as made:
+        yield made
 
 
 def answer(store: Store, query: Query) -> QueryResult:
@@ -134,8 +144,7 @@ def test_a_reopened_database_continues_where_it_was(tmp_path: Path) -> None:
     store.close()
 
 
-def test_applied_entries_are_skipped(tmp_path: Path) -> None:
-    store = new_store(tmp_path / "s")
+def test_applied_entries_are_skipped(store: Store) -> None:
     entries = list(itertools.islice(run(5), 12))
     store.apply(entries[:8])
     before = store.facts().set_hash
@@ -144,15 +153,12 @@ def test_applied_entries_are_skipped(tmp_path: Path) -> None:
     results = store.apply(entries[4:])
     assert results[:4] == [[]] * 4
     assert store.applied == 12
-    store.close()
 
 
-def test_a_gap_in_the_log_is_refused(tmp_path: Path) -> None:
-    store = new_store(tmp_path / "s")
+def test_a_gap_in_the_log_is_refused(store: Store) -> None:
     with pytest.raises(AssertionError, match="without a gap"):
         store.apply([LogEntry(2, b"")])
     assert store.applied == 0
-    store.close()
 
 
 def test_an_empty_entry_only_advances_the_applied_index(tmp_path: Path) -> None:
@@ -166,8 +172,7 @@ def test_an_empty_entry_only_advances_the_applied_index(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_failed_transaction_has_no_effect_and_nothing_is_applied_after_it(tmp_path: Path) -> None:
-    store = new_store(tmp_path / "s")
+def test_a_failed_transaction_has_no_effect_and_nothing_is_applied_after_it(store: Store) -> None:
     store.apply([BUCKET])
     before = rows_of(store)
     with pytest.raises(UnknownMeaning):
@@ -176,7 +181,6 @@ def test_a_failed_transaction_has_no_effect_and_nothing_is_applied_after_it(tmp_
     assert store.applied == 1
     with pytest.raises(OSError, match="failed before"):
         store.apply([put_entry(2, b"1")])
-    store.close()
 
 
 def test_a_full_map_is_a_disk_error_and_leaves_the_database_consistent(tmp_path: Path) -> None:
@@ -196,8 +200,7 @@ def test_a_full_map_is_a_disk_error_and_leaves_the_database_consistent(tmp_path:
     store.close()
 
 
-def test_readers_see_complete_transactions_while_another_thread_applies(tmp_path: Path) -> None:
-    store = new_store(tmp_path / "s")
+def test_readers_see_complete_transactions_while_another_thread_applies(store: Store) -> None:
     store.apply([BUCKET, put_entry(2, b"2", b"2")])
     done = threading.Event()
 
@@ -223,7 +226,6 @@ def test_readers_see_complete_transactions_while_another_thread_applies(tmp_path
         seen.add(body)
     thread.join()
     assert seen
-    store.close()
 
 
 # ---- opening
@@ -333,10 +335,7 @@ def test_reading_all_rows_detects_a_missing_one(tmp_path: Path) -> None:
     store = new_store(tmp_path / "s")
     store.apply([BUCKET, put_entry(2, b"1", b"2")])
     store.close()
-    with (
-        lmdb.open(str(tmp_path / "s"), map_size=SMALL.map_bytes, lib_version=LMDB_MAJOR) as env,
-        env.begin(write=True) as txn,
-    ):
+    with writing(tmp_path / "s") as txn:
         cursor = txn.cursor()
         assert cursor.set_range(bytes([Kind.VERSION]))
         assert cursor.delete()
@@ -400,8 +399,7 @@ def test_a_quarantined_database_is_refused_until_it_is_replaced(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("reading", [True, False])
-def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Path, reading: bool) -> None:
-    store = new_store(tmp_path / "s")
+def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(store: Store, tmp_path: Path, reading: bool) -> None:
     program = (
         "import lmdb, os, sys\n"
         "database = lmdb.open(sys.argv[1], readonly=True, max_spare_txns=1, lib_version=1)\n"
@@ -412,7 +410,6 @@ def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Pat
     with linked_folder(tmp_path / "s", store.lock_table) as linked:
         subprocess.run([sys.executable, "-c", program, linked], check=True, pass_fds=[store.lock_table])
     assert [store.release_dead_readers(), store.release_dead_readers()] == [reading, False]
-    store.close()
 
 
 @pytest.mark.parametrize("fits", [True, False])

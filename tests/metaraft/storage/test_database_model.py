@@ -3,7 +3,6 @@
 from hypothesis import settings
 
 from tests.examples import examples
-from tests.metaraft.query import world
 from tests.metaraft.state import objects_world, versions_world
 from tests.metaraft.storage.crashing_metadata import Dying
 
@@ -13,16 +12,10 @@ class Objects(Dying, objects_world.World):
 
 
 class Versions(Dying, versions_world.World):
-    """Versions, uploads and their parts."""
-
-
-class Reads(Dying, world.World):
-    """Queries."""
+    """Versions, uploads and their parts, and the queries on them."""
 
 
 Objects.TestCase.settings = settings(max_examples=examples(25), stateful_step_count=50)
 TestObjects = Objects.TestCase
 Versions.TestCase.settings = settings(max_examples=examples(25), stateful_step_count=50)
 TestVersions = Versions.TestCase
-Reads.TestCase.settings = settings(max_examples=examples(25), stateful_step_count=40)
-TestReads = Reads.TestCase

@@ -5,18 +5,15 @@ import threading
 from pathlib import Path
 from random import Random
 
-import lmdb
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
-from cluster.limits import MIB
 from metaraft.rows.checksums import seal
-from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.rows.schema import Kind
 from metaraft.storage.scrub import Tally
-from tests.metaraft.corruption import alter_row
+from tests.metaraft.corruption import alter_row, writing
 from tests.metaraft.databases import new_store, open_store, run
 
 KEYS = st.sampled_from([bytes([letter]) for letter in b"abcdefgh"])
@@ -101,8 +98,7 @@ def test_an_altered_row_with_a_valid_checksum_is_detected(tmp_path: Path) -> Non
 def test_a_missing_added_or_corrupt_row_is_detected(tmp_path: Path, change: str) -> None:
     some_store(tmp_path / "s")
     key = bytes([Kind.NAME]) + b"b"
-    opened = lmdb.open(str(tmp_path / "s"), map_size=64 * MIB, lib_version=LMDB_MAJOR, create=False)
-    with opened as env, env.begin(write=True) as txn:
+    with writing(tmp_path / "s") as txn:
         if change == "lost":
             txn.delete(key)
         elif change == "added":

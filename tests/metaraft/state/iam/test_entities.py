@@ -32,8 +32,7 @@ from metaraft.protocol.iam.queries import (
     ListMembers,
 )
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
-from metaraft.protocol.results import Failed
-from tests.metaraft.metadata import START_MS, Metadata
+from tests.metaraft.metadata import START_MS, Metadata, error_code
 from tests.metaraft.state.iam.entities import ACCOUNT, done, entity, with_account
 
 
@@ -74,9 +73,7 @@ def test_a_root_user_is_found_only_without_an_account() -> None:
     metadata = with_account()
     assert found(metadata, entity("user", "ann", "")).user.canonical_id == ACCOUNT
     for place in (entity("user", "ann"), entity("user", "ben", "operator"), entity("role", "x"), entity("role", "")):
-        answer = metadata.ask(GetEntity(place))
-        assert isinstance(answer, Failed)
-        assert answer.code == "NoSuchEntity"
+        assert error_code(metadata.ask(GetEntity(place))) == "NoSuchEntity"
     assert metadata.code(AddAccessKey(AccessKey("AK2", "ann", b"s"), account=ACCOUNT)) == "NoSuchUser"
     assert metadata.code(DeleteEntity(entity("user", "ann"))) == "NoSuchEntity"
 

@@ -6,16 +6,15 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.command_and_query import Command, Done, Query
+from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound
-from metaraft.protocol.results import Failed
 from metaraft.rows.schema import Kind
 from metaraft.state.iam.access_keys import USER_KEYS_MAX
 from metaraft.state.iam.users import USERS_MAX
 from tests.examples import examples
-from tests.metaraft.metadata import START_MS, Metadata, envelope
+from tests.metaraft.metadata import START_MS, Metadata, envelope, error_code
 
 
 def user(name: str, *, canonical_id: str | None = None, email: str = "") -> User:
@@ -41,12 +40,6 @@ def listed(metadata: Metadata, query: ListUsers, rows_max: int = 10_000) -> tupl
     found = metadata.ask(query, rows_max=rows_max)
     assert isinstance(found, UsersFound)
     return [(one.name, list(keys)) for one, keys in found.users], found.more
-
-
-def code(metadata: Metadata, query: Query) -> str:
-    answer = metadata.ask(query)
-    assert isinstance(answer, Failed), answer
-    return answer.code
 
 
 def test_a_user_is_found_by_its_key_and_by_its_id() -> None:
@@ -130,8 +123,9 @@ def test_names_of_a_removed_user_can_be_reused_except_its_canonical_id() -> None
     metadata.do(add("ann", "AK1", email="ann@example.org"))
     metadata.do(AddAccessKey(key("AK2", "ann")))
     assert metadata.do(RemoveUser("ann")) == Done(4)
-    assert code(metadata, GetAccessKey("AK1")) == code(metadata, GetAccessKey("AK2")) == "NoSuchAccessKey"
-    assert code(metadata, GetUser("id-ann")) == "NoSuchUser"
+    for access_key in ("AK1", "AK2"):
+        assert error_code(metadata.ask(GetAccessKey(access_key))) == "NoSuchAccessKey"
+    assert error_code(metadata.ask(GetUser("id-ann"))) == "NoSuchUser"
     assert listed(metadata, ListUsers()) == ([("bob", ["AKbob"])], False)
     kept_results = sum(row[0] == Kind.RESULTS for row, _ in metadata.rows.items()) - 1
     assert len(metadata.rows) - kept_results == before + 1
@@ -184,8 +178,8 @@ def test_the_number_of_users_is_limited_also_after_a_restart() -> None:
 
 @pytest.mark.parametrize("name", ["", "AKan", "AKannn", "k" * 5000, "AKann\0"])
 def test_a_missing_access_key_is_refused(name: str) -> None:
-    assert code(with_users("ann"), GetAccessKey(name)) == "NoSuchAccessKey"
-    assert code(with_users("ann"), GetUser(name)) == "NoSuchUser"
+    assert error_code(with_users("ann").ask(GetAccessKey(name))) == "NoSuchAccessKey"
+    assert error_code(with_users("ann").ask(GetUser(name))) == "NoSuchUser"
 
 
 def test_users_are_listed_by_name_in_pages_that_count_their_keys() -> None:
