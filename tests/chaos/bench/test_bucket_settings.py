@@ -18,11 +18,13 @@ def measured(command, tmp_path):
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_a_compressing_bucket_is_compared_with_a_plain_one(tmp_path):
     assert [cost["mode"] for cost in measured("compression", tmp_path)] == ["plain", "zstd"] * 6
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_each_mode_is_compared_with_plain_requests(tmp_path):
     report = measured("encryption", tmp_path)
     assert [cost["mode"] for cost in report] == ["plain", "SSE-S3", "SSE-KMS"] * 5

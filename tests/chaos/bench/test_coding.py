@@ -6,11 +6,12 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
+from tests.driver import NEEDED
 from tests.folders import short_folder
-from tests.probe.namespaces import NEEDED
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 @pytest.mark.parametrize(
     "where", [[], pytest.param(["--hosts"], marks=[NEEDED, pytest.mark.long])], ids=["one", "three"]
 )

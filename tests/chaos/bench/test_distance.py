@@ -7,12 +7,13 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
+from tests.driver import NEEDED
 from tests.folders import short_folder
-from tests.probe.namespaces import NEEDED
 
 
 @NEEDED
 @pytest.mark.probe
+@pytest.mark.bench
 @pytest.mark.long
 @pytest.mark.skipif(not Path("/dev/net/tun").exists(), reason="needs TUN devices")
 def test_each_download_is_reported(tmp_path):

@@ -22,6 +22,7 @@ def test_slow_growth_from_a_large_size_is_named_and_a_small_spike_is_not():
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_the_exit_code_follows_the_report(tmp_path):
     with short_folder() as folder:
         options = ["--seconds", "6", "--json", str(tmp_path / "report"), "--folder", str(folder)]

@@ -34,6 +34,7 @@ def scaling(folder: Path, *arguments: str) -> tuple[dict[str, list[dict[str, Any
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_each_step_has_its_workloads_in_a_table(tmp_path: Path) -> None:
     arguments = "keys daemons apis --keys=1100,10 --daemons=4 --object-mib=1 --apis=2"
     report, text = scaling(tmp_path, *arguments.split())
@@ -50,6 +51,7 @@ def test_each_step_has_its_workloads_in_a_table(tmp_path: Path) -> None:
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_a_size_gets_one_copy_or_is_skipped_if_space_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = shutil.disk_usage(tmp_path)._make((10 * GIB, 0, 5 * GIB // 2 + 10 * MIB))
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)

@@ -25,6 +25,7 @@ def test_work_that_the_requests_do_not_cover_is_an_error(began: float, ended: fl
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 @pytest.mark.parametrize(("scenario", "amount_min"), [("idle", 0), ("garbage", 60), ("snapshot", 2), ("repair", 16)])
 def test_the_work_is_done_while_clients_run(tmp_path: Path, scenario: str, amount_min: int) -> None:
     file = tmp_path / "report.json"

@@ -58,6 +58,7 @@ def test_loopback_exchanges_may_be_larger_than_the_buffer() -> None:
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 async def test_each_workload_has_cpu_time_and_its_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small = tuple((name, min(clients, 2), min(size, MIB), make) for name, clients, size, make in comparison.WORKLOADS)
     monkeypatch.setattr(comparison, "WORKLOADS", small)

@@ -10,6 +10,7 @@ from tests.folders import short_folder
 
 
 @pytest.mark.probe
+@pytest.mark.bench
 def test_small_objects_are_stored_repaired_and_freed(tmp_path):
     with short_folder() as folder:
         options = ["--objects", "500", "--json", str(tmp_path / "report"), "--folder", str(folder)]

@@ -41,6 +41,8 @@ from tests.seeded import random_bytes
 pytestmark = pytest.mark.probe
 
 QUERY = GetObject("b", "k")
+STABLE = Timings(**PATIENT)
+"""Most tests need one leader from their start to their end."""
 
 
 @dataclass
@@ -69,7 +71,7 @@ class World:
 
 
 @asynccontextmanager
-async def running(limits: Limits = SMALL, timings: Timings | None = None, program=None) -> AsyncIterator[World]:
+async def running(limits: Limits = SMALL, timings: Timings = STABLE, program=None) -> AsyncIterator[World]:
     with cluster_folder(limits=limits, timings=timings) as config, processes_of(config) as processes:
         processes.start(1, 2, 3, program=program)
         reader = DirectReader(config, identity(config), clock=lambda: 0.0)
@@ -136,7 +138,7 @@ async def test_reads_share_the_row_of_a_bucket_only_while_it_is_current() -> Non
 
 @pytest.mark.guarantee
 async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transaction_ends() -> None:
-    async with running() as world:
+    async with running(timings=Timings()) as world:
         for number in range(3):
             await world.wait_direct()
             await world.write(b"%d" % number)

@@ -14,14 +14,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from cluster.config import FILE_NAME, Config
+from cluster.config import FILE_NAME, Config, load
 from cluster.exit_codes import RoleExit
-from cluster.local.create import Shape, create
+from cluster.local.create import Shape
 from cluster.ports import free_ports
 from tests.folders import short_folder
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
 from tests.metaraft.members.loaded_members import PAUSE_S, NewBuckets
+from tests.patience import patient
 from tests.polling import PATIENCE_S, until
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
@@ -35,7 +36,7 @@ PRINTED = re.compile(r"on the new host: trilith (member prepare .+), then start 
 def config() -> Iterator[Config]:
     """A cluster whose processes use TLS."""
     with short_folder() as folder:
-        yield create(folder / "here", Shape(chunkds=1, transport="tcp"))
+        yield load(patient(folder / "here", Shape(chunkds=1, transport="tcp")) / FILE_NAME)
 
 
 def _new_host(config: Config) -> Path:
@@ -85,9 +86,9 @@ async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printe
     with processes_of(config) as processes:
         processes.start(1, 2, 3)
         async with client_of(config) as client:
-            load = NewBuckets()
-            async with load_in_tasks(partial(load.create, client, "load"), pause_s=PAUSE_S):
-                await load.more(5)
+            buckets = NewBuckets()
+            async with load_in_tasks(partial(buckets.create, client, "load"), pause_s=PAUSE_S):
+                await buckets.more(5)
                 with trio.fail_after(PATIENCE_S):
                     messages = await _move(config, processes, there, address)
                 assert f"{MOVED} is replaced" in messages
@@ -102,6 +103,6 @@ async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printe
 
                 await _trilith(there, "member", "move-leader", MOVED)
                 await processes.kill(1)  # the successor leads, and counts
-                await load.more(5)
+                await buckets.more(5)
                 processes.start(1)
             await until(client.status, equal_rows)

@@ -14,7 +14,7 @@ import trio
 
 from cluster.config import FILE_NAME, Config
 from cluster.exit_codes import RoleExit
-from cluster.limits import KIB, MIB, Limits
+from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import Touch
@@ -25,6 +25,7 @@ from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
+from tests.patience import PATIENT
 from tests.polling import until
 from tests.stored.releases import RELEASES, extract_source
 
@@ -122,8 +123,8 @@ class World:
 
 
 @asynccontextmanager
-async def running(limits: Limits = LIMITS, level: int = LEVEL) -> AsyncIterator[World]:
-    with cluster_folder(limits=limits, level=level) as config, processes_of(config) as processes:
+async def running(limits: Limits = LIMITS, level: int = LEVEL, timings: Timings | None = None) -> AsyncIterator[World]:
+    with cluster_folder(limits=limits, level=level, timings=timings) as config, processes_of(config) as processes:
         processes.start(1, 2, 3)
         async with client_of(config) as client:
             world = World(config, processes, client)
@@ -147,9 +148,10 @@ async def test_a_member_that_was_down_for_more_than_the_tail_catches_up_by_a_sna
         await until(world.client.status, lambda _: not world.leftovers())
 
 
+@pytest.mark.real_starts
 async def test_a_stopped_follower_does_not_grow_the_leaders_memory_and_catches_up_by_a_snapshot() -> None:
     limits = msgspec.structs.replace(LIMITS, rpc_send_queue_bytes_max=4 * MIB)
-    async with running(limits) as world:
+    async with running(limits, timings=Timings(**PATIENT)) as world:
         leader = await world.leader()
         slot = leader % 3 + 1
         before = world.resident_bytes(leader)
@@ -218,11 +220,17 @@ SENDING = [
 """Points at the source."""
 
 
+def sampled(name, sample, whole):
+    """A parameter with one value for the checks, and one for the soak."""
+    return pytest.mark.parametrize(name, [sample, pytest.param(whole, marks=pytest.mark.soak)], ids=["sample", "whole"])
+
+
 @pytest.mark.long
-async def test_a_member_that_crashes_anywhere_in_a_transfer_restarts_and_catches_up() -> None:
+@sampled("points", LAGGING[1::2], LAGGING)
+async def test_a_member_that_crashes_anywhere_in_a_transfer_restarts_and_catches_up(points) -> None:
     async with running() as world:
         slot = await world.leader() % 3 + 1
-        for point in LAGGING:
+        for point in points:
             await world.leave_behind(slot)
             world.processes.start(slot, program=[*PROGRAM, point])
             await world.one_dies(slot)
@@ -231,10 +239,11 @@ async def test_a_member_that_crashes_anywhere_in_a_transfer_restarts_and_catches
 
 
 @pytest.mark.long
-async def test_a_member_that_crashes_anywhere_in_an_installation_restarts_and_has_the_snapshot() -> None:
+@sampled("points", INSTALLING[::2], INSTALLING)
+async def test_a_member_that_crashes_anywhere_in_an_installation_restarts_and_has_the_snapshot(points) -> None:
     async with running() as world:
         slot = await world.leader() % 3 + 1
-        for point in INSTALLING:
+        for point in points:
             await world.leave_behind(slot)
             world.programs[slot] = [*PROGRAM, point]
             world.processes.start(slot)
@@ -243,9 +252,10 @@ async def test_a_member_that_crashes_anywhere_in_an_installation_restarts_and_ha
 
 
 @pytest.mark.long
-async def test_after_a_source_crashes_anywhere_in_a_transfer_another_snapshot_is_sent() -> None:
+@sampled("points", SENDING[2::2], SENDING)
+async def test_after_a_source_crashes_anywhere_in_a_transfer_another_snapshot_is_sent(points) -> None:
     async with running() as world:
-        for point in SENDING:
+        for point in points:
             leader = await world.leader()
             lagging = leader % 3 + 1
             other = ({1, 2, 3} - {leader, lagging}).pop()
@@ -264,16 +274,17 @@ async def test_after_a_source_crashes_anywhere_in_a_transfer_another_snapshot_is
 
 
 @pytest.mark.long
-async def test_a_member_that_missed_640_mib_of_log_and_restarts_of_the_others_returns_without_a_snapshot():
+@sampled("mib", 160, 640)
+async def test_a_member_that_missed_a_long_log_and_restarts_of_the_others_returns_without_a_snapshot(mib):
     async with running(SMALL) as world:
         await world.processes.kill(3)
         for slot in (1, 2):
-            for _ in range(640):
+            for _ in range(mib):
                 await world.touch(MIB // 2)
             await world.processes.kill(slot)
             world.processes.start(slot)
         await world.write(60)
-        await until(world.client.status, lambda found: min(one.log_bytes for one in found[:2]) > 640 * MIB)
+        await until(world.client.status, lambda found: min(one.log_bytes for one in found[:2]) > mib * MIB)
         world.processes.start(3)
         await world.comes_back()
         assert not world.installed(3)
@@ -293,6 +304,9 @@ async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_th
 
 
 @pytest.mark.long
+@pytest.mark.sample(
+    *(f"{way} it-{RELEASES[number].commit[:7]}" for way in ("to", "from") for number in (0, -1)), rest="soak"
+)
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit[:7])
 @pytest.mark.parametrize("old", [(3,), (1, 2)], ids=["to it", "from it"])
 async def test_snapshots_are_exchanged_with_an_earlier_release(tmp_path, release, old):

@@ -56,6 +56,7 @@ def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resu
     assert [path.name for path in tmp_path.iterdir()] == [JOINING_FILE]
 
 
+@pytest.mark.real_starts
 def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: Path) -> None:
     _store(tmp_path, State({}, "127.0.0.1", "zone", (1,), Grant("", "", {}, "", "", "chunk-2", (), ())))
     os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
@@ -67,6 +68,7 @@ def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: P
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.real_starts
 def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, number: signal.Signals) -> None:
     (tmp_path / "secret").write_text("0123456789abcdef" * 2)
     os.mkfifo(tmp_path / FILE_NAME)  # as above
