@@ -3,15 +3,15 @@
 import json
 import re
 from contextlib import ExitStack
-from functools import cached_property
+from functools import partial
 from http.client import IncompleteRead
+from operator import itemgetter
 from random import Random
 
 from api.client.endpoint import Access
 from cluster.ports import free_ports
 from tests.driver import Http, Running, trilith
 from tests.polling import PATIENCE_S, block_until
-from tests.stored.make import client_at
 from tests.stored.volumes import ROOT, VARIABLES
 
 SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
@@ -39,6 +39,7 @@ class Server(Running):
         self.http, self._operator = (Http(Access(f"http://{one}", *ROOT)) for one in addresses)
         variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
         listen = "--address", addresses[0], "--console-address", addresses[1]
+        self._place = {"enter": enter, "env": {"TRILITH_DIR": str(folders[0])}}
         super().__init__("server", *folders, *listen, enter=enter, env=variables)
 
     def __enter__(self):
@@ -48,10 +49,6 @@ class Server(Running):
             assert self.process.poll() is None, self.said
             stack.pop_all()
         return self
-
-    @cached_property
-    def s3(self):
-        return client_at(self.url, "s3", ROOT)
 
     def status(self):
         return self._operator("GET", "/status").json
@@ -67,18 +64,16 @@ class Server(Running):
         block_until(lambda: self.status()["state"] == "ok", logs=self.findings, retried=(OSError,))
 
     def put(self, objects):
+        """As a client that retries."""
         for key, content in objects.items():
-            options = {"ServerSideEncryption": "AES256"} if key.startswith("encrypted") else {}
-            self.s3.put_object(Bucket="files", Key=key, Body=content, **options)
+            headers = {"x-amz-server-side-encryption": "AES256"} if key.startswith("encrypted") else {}
+            send = partial(self.http.s3, "PUT", f"/files/{key}", content, headers)
+            assert block_until(send, lambda reply: reply.status != 503).status == 200, key
 
     def add_user(self):
         """The key of a user who may only read."""
-        iam = client_at(self.url, "iam", ROOT)
-        iam.create_user(UserName="app")
-        policy = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}}
-        iam.put_user_policy(UserName="app", PolicyName="read", PolicyDocument=json.dumps(policy))
-        made = iam.create_access_key(UserName="app")["AccessKey"]
-        return made["AccessKeyId"], made["SecretAccessKey"]
+        made = trilith("user", "add", "app", "--bucket", "files", "--rights", "read", "--json", **self._place).stdout
+        return itemgetter("access_key", "secret_key")(json.loads(made))
 
     def lacks(self, objects, key=ROOT):
         """The keys that give a server error or a cut response. Any other answer must be the right one."""

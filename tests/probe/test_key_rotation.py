@@ -12,11 +12,12 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from tests.driver import Http
+from tests.driver import Http, trilith
 from tests.load import load_in_threads
+from tests.patience import be_patient
 from tests.polling import block_until
 
-pytestmark = pytest.mark.simulated
+pytestmark = pytest.mark.probe
 
 AWS = botocore.session.get_session()
 
@@ -24,7 +25,10 @@ AWS = botocore.session.get_session()
 @pytest.fixture
 def cluster(folder: Path) -> Iterator[LocalCluster]:
     """Its two API processes share the ports."""
-    with LocalCluster(folder, "--members", "1", "--chunkds", "1", "--apis", "2") as running:
+    shape = "--members", "1", "--chunkds", "1", "--apis", "2"
+    trilith("init", folder, *shape)
+    be_patient(folder)
+    with LocalCluster(folder, *shape) as running:
         yield running
 
 

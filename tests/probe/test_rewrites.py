@@ -20,10 +20,9 @@ from tests.patience import patient
 from tests.polling import PATIENCE_S, block_until
 from tests.replicas import stored_sizes
 
-SIZES_MIB = (
-    pytest.param(32, marks=pytest.mark.simulated),
-    pytest.param(int(os.environ.get("TRILITH_REWRITE_MIB", "256")), marks=[pytest.mark.probe, pytest.mark.soak]),
-)
+pytestmark = [pytest.mark.probe, pytest.mark.long]
+
+SIZES_MIB = (64, pytest.param(int(os.environ.get("TRILITH_REWRITE_MIB", "256")), marks=pytest.mark.soak))
 PART_MIB = 8
 
 CLASS_DISKS = ("chunk-4", "chunk-5", "chunk-6")
@@ -158,7 +157,9 @@ def kill_during_the_change(bucket):
 
 
 @pytest.mark.parametrize("total_mib", SIZES_MIB)
-def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(folder, total_mib):
+def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(
+    folder, total_mib, record_property
+):
     cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
     cluster.set_limits(repair_bytes_per_s=min(64 * MIB, total_mib * MIB // 10))  # slow enough for the kills
     with cluster:
@@ -178,7 +179,7 @@ def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_
                 took_s = time.monotonic() - began
                 block_until(bucket.space, lambda found: found < space + bucket.load_space, timeout_s=bucket.change_s)  # noqa: B023
             found = block_until(bucket.space, lambda found: space <= found < 1.02 * space, timeout_s=bucket.change_s)  # noqa: B023
-            print(f"{commands[-1]}: {took_s:.0f} s, killed {killed}, {found:.3f} times the content")  # noqa: T201
+            record_property(commands[-1], f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
             assert "steward-1" in killed
             assert bucket.listing() == listing
             block_until(lambda: cluster.status()["state"] == "ok", timeout_s=bucket.change_s, logs=cluster.logs)

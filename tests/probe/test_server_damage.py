@@ -5,6 +5,7 @@
 import itertools
 import shutil
 import subprocess
+import sys
 import threading
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,8 @@ from random import Random
 
 import pytest
 
+from api.cli.importing import listing
+from api.client.s3 import S3Client
 from cluster.config import FILE_NAME, load
 from cluster.limits import KIB
 from cluster.local.settings import change_settings
@@ -27,8 +30,12 @@ PLAIN |= {key: content for key, content in contents(3).items() if key.startswith
 OBJECTS = PLAIN | {ENCRYPTED: contents(1)[ENCRYPTED]}
 
 FAULTS = ("flipped", "zeroed", "cut", "deleted")
-IN_TURN = pytest.param(FAULTS, id="in turn", marks=pytest.mark.simulated)
-"""Each file gets one of the faults."""
+CASES = (
+    pytest.param(1, FAULTS, id="1-in turn", marks=pytest.mark.simulated),
+    pytest.param(4, FAULTS, id="4-in turn", marks=pytest.mark.long),  # a seed would keep gigabytes of deleted files
+    *(pytest.param(count, [one], id=f"{count}-{one}", marks=pytest.mark.soak) for count in (1, 4) for one in FAULTS),
+)
+"""The number of folders, and the faults that its files get in turn. In the soak, each file gets each fault."""
 
 
 def folders_in(parent, count):
@@ -42,7 +49,7 @@ def fill(folders):
         server.put(PLAIN)
     with Server(*folders) as server:
         server.put({ENCRYPTED: OBJECTS[ENCRYPTED]})
-        server.s3.delete_object(Bucket="files", Key="deleted")
+        assert server.http.s3("DELETE", "/files/deleted").status == 204
         server.wait_ok()
         return server.add_user()
 
@@ -83,8 +90,8 @@ def wait_named(server, keys):
 
 
 def listed(server):
-    pages = server.s3.get_paginator("list_objects_v2").paginate(Bucket="files")
-    return {one["Key"] for page in pages for one in page.get("Contents", ())}
+    with S3Client(server.http.access) as client:
+        return {key for key, _ in listing.keys(client, "files")}
 
 
 @pytest.mark.guarantee
@@ -99,8 +106,7 @@ def test_a_flipped_bit_in_the_only_database_costs_nothing(folder):
         server.wait_whole(OBJECTS)
 
 
-@pytest.mark.parametrize("faults", [IN_TURN, *(pytest.param([one], id=one, marks=pytest.mark.soak) for one in FAULTS)])
-@pytest.mark.parametrize("count", [1, 4])
+@pytest.mark.parametrize(("count", "faults"), CASES)
 def test_damage_to_any_file_costs_only_what_it_hit(folder, count, faults):
     folders, whole = folders_in(folder, count), folder.with_name("whole")
     user = fill(folders)
@@ -123,9 +129,9 @@ def test_damage_to_any_file_costs_only_what_it_hit(folder, count, faults):
             counts.update(starts=1, files=len(names), with_loss=bool(lost), objects_lost=len(lost))
         except Exception as error:  # noqa: BLE001 - the sweep goes on, and names all failures
             failures[str(names)] = error
-            print(f"FAILED {count} {fault} {names}: {error!r}", flush=True)
+            print(f"FAILED {count} {fault} {names}: {error!r}", file=sys.stderr)
         shutil.rmtree(folder)
-    print(f"{count} folders, {faults}: {dict(counts)}")
+    print(f"{count} folders, {faults}: {dict(counts)}", file=sys.stderr)  # a seed has no standard output
     assert not failures
 
 
