@@ -5,7 +5,7 @@ import errno
 import shutil
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -42,6 +42,7 @@ from tests.replicas import Replica
 from tests.steady import skipping_idle_time
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
+NOTHING_EXPECTED = ExpectedDigests()
 
 
 class SpaceMetadata(FakeMetadata):
@@ -190,14 +191,27 @@ class ChunkDaemons:
                 task_status.started()
         ended.set()
 
-    async def store(self, data: bytes, *, bucket: Bucket = BUCKET) -> ObjectFound:
+    def storing(
+        self,
+        body: AsyncIterator[bytes],
+        size: int | None,
+        expected: ExpectedDigests = NOTHING_EXPECTED,
+        *,
+        inline: bool = True,
+    ) -> AbstractAsyncContextManager[Stored]:
+        """Store a body, and leave its commit to the caller."""
+        return self.writer.store(body, bucket=BUCKET, size=size, expected=expected, trace_id="", inline=inline)
+
+    async def store_body(self, body: AsyncIterator[bytes], size: int) -> ObjectFound:
         """Store a body and commit it."""
-        async with self.writer.store(
-            packets(data), bucket=bucket, size=len(data), expected=ExpectedDigests(), trace_id=""
-        ) as stored:
+        async with self.storing(body, size) as stored:
             found = self.meta.keep(stored)
             stored.committed()
             return found
+
+    async def store(self, data: bytes) -> ObjectFound:
+        """Store these bytes and commit them."""
+        return await self.store_body(packets(data), len(data))
 
     def found_now(self, found: ObjectFound) -> ObjectFound:
         """The version with all disks that have its chunks as holders, also those not yet reported to the metadata."""

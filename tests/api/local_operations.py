@@ -15,19 +15,19 @@ from api.http.ranges import Span
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.operations import Operations
-from api.operations.values import Description, NamedPart, NewObject, Written
+from api.operations.values import Changes, Description, NamedPart, NewObject, Source, Written
 from cluster.limits import Limits
 from cluster.sealing import Sealer
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
-from tests.api.chunk_daemons import ChunkDaemons, running_daemons
+from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata, authorizer_over
 from tests.api.s3.messages import Pieces
 from tests.replicas import replicas_below
 
 PLAIN = NewObject(Description("text/plain", {}, {}))
-NOTHING_EXPECTED = ExpectedDigests()
+UNCHANGED = NewObject(Changes())
 PART_BYTES_MIN = 1000
 LIMITS = Limits(disk_reserve_bytes=0, part_bytes_min=PART_BYTES_MIN)
 
@@ -91,6 +91,21 @@ class Caller:
             async for piece in pieces:
                 data += piece
         return bytes(data)
+
+    async def copy(
+        self,
+        source: Source,
+        key: str,
+        bucket: str = "bucket",
+        new: NewObject = UNCHANGED,
+        *,
+        algorithm: ChecksumAlgorithm | None = None,
+        idempotency: str | None = None,
+    ) -> Written:
+        """Copy an object without a condition."""
+        conditions = {"source_condition": NO_CONDITION, "condition": NO_CONDITION}
+        call = self.call(idempotency)
+        return await self.do.objects.copy(source, (bucket, key), new, call=call, algorithm=algorithm, **conditions)
 
     async def begin(self, key: str, bucket: str = "bucket") -> Upload:
         """Create an upload without a checksum."""

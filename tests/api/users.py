@@ -1,10 +1,12 @@
 """The users Ann and Bob, and requests on the operator port."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 import msgspec
 
-from tests.api.whole_cluster import ACCESS, KEY, WholeCluster
+from tests.api.whole_cluster import ACCESS, KEY, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 
 ANN_SECRET, BOB_SECRET = "anns-secret-key-0001", "bobs-secret-key-0002"
@@ -32,6 +34,14 @@ async def add(cluster: WholeCluster, name: str, **given: str) -> dict[str, Any]:
 async def add_ann_and_bob(cluster: WholeCluster) -> None:
     await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET, id="ann-id", display_name="Ann")
     await add(cluster, "bob", access_key="BOBKEY", secret_key=BOB_SECRET, id="bob-id")
+
+
+@asynccontextmanager
+async def cluster_of_ann_and_bob(**options: Any) -> AsyncIterator[WholeCluster]:
+    """As `running_cluster`, with both users."""
+    async with running_cluster(**options) as cluster:
+        await add_ann_and_bob(cluster)
+        yield cluster
 
 
 async def users(cluster: WholeCluster) -> list[dict[str, Any]]:

@@ -11,7 +11,7 @@ from api.admission.rates import RateLimiter
 from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB, Limits
 from metaraft.protocol.iam.rates import Rates
-from tests.api.users import ANN, BOB, add_ann_and_bob, operator
+from tests.api.users import ANN, BOB, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import refused, running_cluster, start_api
 from tests.polling import until
 
@@ -64,8 +64,7 @@ async def test_a_transfer_is_slowed_and_only_a_new_one_is_refused(autojump_clock
 
 @pytest.mark.parametrize(("kind", "name"), [USER, ("bucket", "anns")])
 async def test_only_proven_and_allowed_requests_use_a_limit_which_status_and_metrics_show(kind, name):
-    async with running_cluster(chunkds=1) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1) as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
 
         async def limit(**body):
@@ -109,8 +108,7 @@ async def test_the_bytes_of_one_process_count_in_another(method):
 
 
 async def test_refusals_of_a_change():
-    async with running_cluster(chunkds=1, level=3) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1, level=3) as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         refused(await cluster.call("PUT", "/buckets/anns/limits", b"{}", key=ANN), 403, "AccessDenied")
         refused(await operator(cluster, "GET", "/users/nobody/limits"), 404, "NoSuchUser")

@@ -13,7 +13,7 @@ from chaos.harness.http_client import Connection
 from cluster.fairness import current_caller
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.served_cluster import served
-from tests.api.users import ANN, ANN_SECRET, BOB, add_ann_and_bob
+from tests.api.users import ANN, ANN_SECRET, BOB, add_ann_and_bob, cluster_of_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import until
 from tests.steady import skipping_idle_time
@@ -25,8 +25,7 @@ def fill(slots, caller):
 
 
 async def test_only_the_user_with_most_places_waits_and_its_wait_ends():
-    async with running_cluster(chunkds=1) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1) as cluster:
         places = cluster.apps.object.port.places
         fill(places.slots, "user ann")
         cluster.apps.request_limit.requests_max = 32  # as after an overload

@@ -15,6 +15,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints, write_endpoints
 from tests.api.client.cluster_folder import make_folder
+from tests.api.refusals import raises_code
 
 NAMES = (
     "TRILITH_DIR",
@@ -94,9 +95,8 @@ def test_exported_keys_win_if_the_exported_endpoint_is_that_of_the_local_cluster
 
 
 def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(Refused, match="AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY") as raised:
+    with raises_code(Refused, "NoKeys", match="AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY"):
         access.find(None, "http://h:9000")
-    assert raised.value.code == "NoKeys"
     keys_in_environment(monkeypatch)
     monkeypatch.setenv("AWS_CA_BUNDLE", "/ca.pem")
     assert access.find(None, "https://h/") == access.Access("https://h", "AK", "SK", "/ca.pem")
@@ -162,9 +162,8 @@ def test_a_folder_and_an_endpoint_together_are_refused() -> None:
 )
 def test_an_invalid_endpoint_is_refused(monkeypatch: pytest.MonkeyPatch, endpoint: str) -> None:
     keys_in_environment(monkeypatch)
-    with pytest.raises(Refused) as raised:
+    with raises_code(Refused, "BadEndpoint"):
         access.find(None, endpoint)
-    assert raised.value.code == "BadEndpoint"
 
 
 @pytest.mark.parametrize("secret", ["secret\n", "secret ", "sec\tret"])

@@ -32,6 +32,7 @@ from tests.api.client.http_script import (
     read_body,
     scripted,
 )
+from tests.api.refusals import raises_code
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
 
@@ -108,10 +109,9 @@ def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(status: int, code:
 
 
 def test_a_read_has_no_unknown_outcome() -> None:
-    with scripted(hanging_up, answering(404, error("NoSuchKey"))) as script, client_of(script) as client:
-        with pytest.raises(Refused) as refused:
-            client.call("GET", "/objects/x")
-        assert refused.value.code == "NoSuchKey"
+    steps = hanging_up, answering(404, error("NoSuchKey"))
+    with scripted(*steps) as script, client_of(script) as client, raises_code(Refused, "NoSuchKey"):
+        client.call("GET", "/objects/x")
     with (
         scripted(hanging_up) as script,
         client_of(script) as client,
@@ -171,9 +171,8 @@ def test_an_early_refusal_stops_the_upload_of_the_body() -> None:
 
     size = 10**12
     refusing = answering(413, error("EntityTooLarge"), read=False)
-    with scripted(refusing) as script, client_of(script) as client, pytest.raises(Refused) as raised:
+    with scripted(refusing) as script, client_of(script) as client, raises_code(Refused, "EntityTooLarge"):
         client.call("PUT", "/objects/x", body=Endless, size=size)
-    assert raised.value.code == "EntityTooLarge"
     assert read < size / 1000
 
 
@@ -226,9 +225,8 @@ def incomplete_chunks(sock: socket.socket, seen: Seen) -> None:
 
 @pytest.mark.parametrize("step", [answering(200, b"hello", length=10), incomplete_chunks])
 def test_an_incomplete_response_body_is_an_error(step: Step) -> None:
-    with scripted(step) as script, client_of(script) as client, pytest.raises(Unavailable) as raised:
+    with scripted(step) as script, client_of(script) as client, raises_code(Unavailable, "BrokenBody"):
         client.call("GET", "/objects/x").body()
-    assert raised.value.code == "BrokenBody"
 
 
 def test_a_body_of_unknown_size_is_sent_completely() -> None:
@@ -252,9 +250,8 @@ def test_a_file_that_shrinks_or_cannot_be_read_is_refused_without_a_retry() -> N
             raise OSError(5, "Input/output error")
 
     for source, size, code in ((body_of(b"ab"), 3, "FileChanged"), (Unreadable, 3, "CannotRead")):
-        with scripted(listening_on) as script, client_of(script) as client, pytest.raises(Refused) as raised:
+        with scripted(listening_on) as script, client_of(script) as client, raises_code(Refused, code):
             client.call("PUT", "/objects/x", body=source, size=size)
-        assert raised.value.code == code
         assert len(script.seen) == 1
 
 
@@ -288,9 +285,12 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
 
     with scripted(answering(200, b"hello"), tls=context) as script, client(script) as connected:
         assert connected.call("GET", "/x").body() == b"hello"
-    with scripted(answering(200), tls=other) as script, client(script) as refusing, pytest.raises(Refused) as raised:
+    with (
+        scripted(answering(200), tls=other) as script,
+        client(script) as refusing,
+        raises_code(Refused, "WrongCertificate"),
+    ):
         refusing.call("GET", "/x")
-    assert raised.value.code == "WrongCertificate"
     assert script.seen == []  # no key was sent
 
 

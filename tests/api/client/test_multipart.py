@@ -21,6 +21,7 @@ from api.client.progress import Meter
 from api.native.schema import QuotaEntry
 from cluster.errors import Refused
 from tests.api.local_operations import etag_of
+from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.seeded import random_bytes
@@ -215,9 +216,8 @@ async def test_a_file_that_changes_during_the_upload_is_not_stored(tmp_path: Pat
             else:
                 os.utime(p.file, ns=(0, 0))
 
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "FileChanged"):
             await p.put(ONE_BY_ONE, TriggeringMeter(2 * PART_BYTES_MIN, change_file))
-        assert refused.value.code == "FileChanged"
         assert p.notes == ["the upload was aborted"]
         assert (await p.uploads(), kept_files()) == ([], [])
         assert (await p.cluster.get("/objects/a/x%20%C3%BC")).status == 404
@@ -225,9 +225,8 @@ async def test_a_file_that_changes_during_the_upload_is_not_stored(tmp_path: Pat
 
 async def test_two_processes_never_share_an_upload(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
-        with resume_state.open_state(p.access.endpoint, X, p.file), pytest.raises(Refused) as refused:
+        with resume_state.open_state(p.access.endpoint, X, p.file), raises_code(Refused, "UploadUnderWay"):
             await p.put()
-        assert refused.value.code == "UploadUnderWay"
         assert await p.uploads() == []
 
 
@@ -245,11 +244,10 @@ async def test_without_a_state_folder_a_file_is_stored_and_an_interrupted_upload
 
 async def test_a_missing_bucket_is_refused_and_no_state_is_kept(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "NoSuchBucket"):
             await trio.to_thread.run_sync(
                 multipart.put_parts, p.access, p.file, Name("none", "x"), Meter(None), {}, ONE_BY_ONE, p.notes.append
             )
-        assert refused.value.code == "NoSuchBucket"
         assert (kept_files(), p.notes) == ([], [])
 
 

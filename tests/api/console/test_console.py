@@ -8,7 +8,7 @@ from api.console.traffic import quantile
 from cluster.config import S3Config
 from tests.api.console.signed_in import Browser
 from tests.api.s3.permissions.users import allow, user
-from tests.api.users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 
 PAGE = b"<script>alert(1)</script>"
@@ -67,8 +67,7 @@ async def test_requests_from_pages_of_other_sites_are_refused() -> None:
 
 
 async def test_a_session_may_do_what_its_key_may() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         root, ann = Browser(cluster), Browser(cluster)
         await root.sign_in()
         await ann.sign_in("ANNKEY", ANN_SECRET)

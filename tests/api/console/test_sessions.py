@@ -6,7 +6,7 @@ from api.access.sessions import Session, seal_session
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from tests.api.console.signed_in import Browser
-from tests.api.users import ANN_SECRET, add, add_ann_and_bob, operator
+from tests.api.users import ANN_SECRET, add, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused, running_cluster
 from tests.steady import skip_idle_time
 
@@ -39,8 +39,7 @@ async def test_wrong_keys_are_refused_and_slowed_down(monkeypatch: pytest.Monkey
 
 
 async def test_a_session_ends_with_its_key() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         browser = Browser(cluster)
         for change in ({"active": False}, None):
             await browser.sign_in("ANNKEY", ANN_SECRET)

@@ -5,10 +5,9 @@ import trio
 
 from api.data import download, receiver
 from api.data.buffers import SMALL_BYTES
-from api.http.digests import ExpectedDigests
 from cluster.limits import MIB
 from cluster.memory import memory_budget
-from tests.api.chunk_daemons import BUCKET, all_returned, running_daemons
+from tests.api.chunk_daemons import all_returned, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -16,13 +15,6 @@ from tests.seeded import random_bytes
 @pytest.fixture(autouse=True)
 def _no_budget(monkeypatch):
     monkeypatch.setattr(memory_budget, "own_bytes", 0)
-
-
-async def store(w, body, size):
-    async with w.writer.store(body, bucket=BUCKET, size=size, expected=ExpectedDigests(), trace_id="") as stored:
-        found = w.meta.keep(stored)
-        stored.committed()
-        return found
 
 
 @pytest.mark.parametrize(("size", "lent"), [(MIB, MIB), (MIB + 1, 2 * MIB)])
@@ -35,7 +27,7 @@ async def test_a_buffer_is_sized_by_the_body(tmp_path, size, lent):
         yield data[-1:]
 
     async with running_daemons(tmp_path) as w:
-        assert await w.fetch(await store(w, body(), size)) == data
+        assert await w.fetch(await w.store_body(body(), size)) == data
 
 
 async def test_more_copies_than_buffers_do_not_wait_for_each_other(tmp_path):
@@ -43,7 +35,7 @@ async def test_more_copies_than_buffers_do_not_wait_for_each_other(tmp_path):
 
     async def copy(start):
         async with w.reader.open(found, start, len(data), trace_id="") as pieces:
-            copied = await store(w, pieces, len(data) - start)
+            copied = await w.store_body(pieces, len(data) - start)
         assert await w.fetch(copied) == data[start:]
 
     async with running_daemons(tmp_path, memory_wait_s=60) as w:
@@ -64,7 +56,7 @@ async def test_silent_uploads_give_up_their_first_buffers(tmp_path, monkeypatch)
         yield data[100:]
 
     async def upload():
-        assert await w.fetch(await store(w, body(), len(data))) == data
+        assert await w.fetch(await w.store_body(body(), len(data))) == data
 
     async with running_daemons(tmp_path, memory_wait_s=60) as w, trio.open_nursery() as nursery:
         for _ in range(25):

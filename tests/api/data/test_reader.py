@@ -27,6 +27,7 @@ from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
+from tests.api.refusals import raises_code
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import SteadyClock, skip_idle_time
@@ -152,9 +153,8 @@ async def test_no_wrong_byte_is_returned_when_every_replica_is_corrupt(tmp_path:
                 async for piece in pieces:
                     read.extend(piece)
 
-        with capture_logs() as logs, pytest.raises(Corrupt) as caught:
+        with capture_logs() as logs, raises_code(Corrupt, "NoGoodCopy"):
             await read_on()
-        assert caught.value.code == "NoGoodCopy"
         assert bytes(read) == data[: len(read)]
         assert len(read) <= bad
         assert "no_valid_replica" in {entry["event"] for entry in logs}
@@ -177,9 +177,8 @@ async def test_unreachable_holders_are_unavailable_not_lost(tmp_path: Path) -> N
         found = await w.store(random_bytes(MIB))
         for number in range(3):
             await w.stop(number)
-        with pytest.raises(Unavailable) as caught:
+        with raises_code(Unavailable, "NoCopyReached"):
             await w.fetch(found)
-        assert caught.value.code == "NoCopyReached"
 
 
 @pytest.mark.exhaustive
@@ -280,9 +279,8 @@ async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(tmp_p
             pieces.take_back(0)
             clock.jump(9 * 3600)
             w.meta.chunks.clear()
-            with pytest.raises(Unavailable) as caught:
+            with raises_code(Unavailable, "ObjectGone"):
                 await anext(pieces)
-            assert caught.value.code == "ObjectGone"
         await all_returned(w)
 
 
@@ -325,9 +323,8 @@ async def test_without_the_metadata_only_the_known_holders_are_tried(tmp_path: P
         assert await w.fetch(found) == await w.fetch(found)
         for number in (1, 2):
             w.chunk_file(number, only(found)).unlink()
-        with pytest.raises(Unavailable) as caught:  # not Corrupt: there may be unknown holders
+        with raises_code(Unavailable, "NoCopyReached"):  # not Corrupt: there may be unknown holders
             await w.fetch(found)
-        assert caught.value.code == "NoCopyReached"
 
 
 @pytest.mark.exhaustive
@@ -387,9 +384,8 @@ async def test_a_long_read_is_cut_when_its_chunks_are_gone(tmp_path: Path) -> No
         found = await w.store(data)
         assert await w.fetch(found) == data
         w.meta.chunks.clear()
-        with pytest.raises(Unavailable) as caught:
+        with raises_code(Unavailable, "ObjectGone"):
             await w.fetch(found)
-        assert caught.value.code == "ObjectGone"
 
 
 @pytest.mark.parametrize("garbage", [True, False])
@@ -403,9 +399,8 @@ async def test_a_read_whose_chunks_were_deleted_says_that_the_object_is_gone(tmp
                 w.meta.chunks[chunk_id] = msgspec.structs.replace(w.meta.chunks[chunk_id], count=0, garbage=True)
             else:
                 del w.meta.chunks[chunk_id]
-        with pytest.raises(Unavailable) as caught:
+        with raises_code(Unavailable, "ObjectGone"):
             await w.fetch(found)
-        assert caught.value.code == "ObjectGone"
 
 
 @pytest.mark.parametrize("at", range(0, 45, 3))

@@ -14,7 +14,7 @@ from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.objects import GetParts
 from tests.api.local_operations import LocalOperations, running_operations
-from tests.api.refusals import refusal
+from tests.api.refusals import raises_code, refusal
 from tests.seeded import random_bytes
 
 PARTS = 600
@@ -91,9 +91,8 @@ async def test_a_read_is_cut_when_the_object_is_deleted_before_its_next_page(tmp
         await o.do.objects.delete("bucket", "many", NO_CONDITION, o.call())
         first = sum(part.head.size for part in found.parts)
         assert await o.content(found, 0, first) == data[:first]
-        with pytest.raises(Unavailable) as caught:
+        with raises_code(Unavailable, "ObjectGone"):
             await o.content(found)
-        assert caught.value.code == "ObjectGone"
 
 
 @pytest.mark.exhaustive

@@ -6,7 +6,7 @@ import pytest
 from api.data.coding.placement import homes
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.operations.values import Changes, NamedPart, NewObject, Source
+from api.operations.values import NamedPart, Source
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from cluster.placement import Placement
@@ -144,10 +144,8 @@ async def test_copies_between_schemes_share_the_files(tmp_path):
             upload, parts = await o.begin("parts", target), []
             for number, source in enumerate(buckets, 1):
                 conditions = {"source_condition": NO_CONDITION, "call": o.call()}
-                new, into = NewObject(Changes()), (target, "parts", upload.upload_id, number)
-                await o.do.objects.copy(
-                    Source(source, "k"), (target, "copy"), new, condition=NO_CONDITION, **conditions
-                )
+                into = (target, "parts", upload.upload_id, number)
+                await o.copy(Source(source, "k"), "copy", target)
                 assert await o.get("copy", target) == data
                 part = await o.do.upload_parts.copy(Source(source, "k"), lambda size: Span(7, size), into, **conditions)
                 parts.append(NamedPart(number, f'"{part.etag}"'))

@@ -16,21 +16,24 @@ from chunkd.small_puts import SmallPuts
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, running_daemons
+from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, all_returned, packets, running_daemons
 from tests.api.local_operations import Body
+from tests.api.refusals import raises_code
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
-NOTHING = ExpectedDigests()
-SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
+
+async def unread() -> AsyncIterator[bytes]:
+    raise AssertionError("the body was read")
+    yield b""
 
 
 async def store_fails(
-    w: ChunkDaemons, body: AsyncIterator[bytes], size: int | None, expected: ExpectedDigests = NOTHING
+    w: ChunkDaemons, body: AsyncIterator[bytes], size: int | None, expected: ExpectedDigests = NOTHING_EXPECTED
 ) -> Refused:
     with pytest.raises(Refused) as caught:
-        async with w.writer.store(body, bucket=BUCKET, size=size, expected=expected, trace_id=""):
+        async with w.storing(body, size, expected):
             raise AssertionError("it was stored")
     return caught.value
 
@@ -39,9 +42,7 @@ async def store_fails(
 async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path: Path, size: int) -> None:
     async with running_daemons(tmp_path, up=[]) as w:
         data = random_bytes(size)
-        async with w.writer.store(
-            packets(data, 100), bucket=BUCKET, size=None, expected=ExpectedDigests(), trace_id=""
-        ) as stored:
+        async with w.storing(packets(data, 100), None) as stored:
             assert stored.body == Inline(data)
             assert (stored.size, stored.chunks()) == (size, ())
             assert stored.etag == hashlib.md5(data).hexdigest()
@@ -57,12 +58,10 @@ async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path:
 async def test_what_was_stored_is_read_back(tmp_path: Path, size: int, announced: bool) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
-        async with w.writer.store(
+        async with w.storing(
             packets(data, 100_000),
-            bucket=BUCKET,
-            size=size if announced else None,
-            expected=ExpectedDigests({"MD5": hashlib.md5(data).digest(), "SHA256": hashlib.sha256(data).digest()}),
-            trace_id="",
+            size if announced else None,
+            ExpectedDigests({"MD5": hashlib.md5(data).digest(), "SHA256": hashlib.sha256(data).digest()}),
         ) as stored:
             assert isinstance(stored.body, Parts)
             assert [ref.length for ref in stored.body.parts[0].chunks][:-1] == [CHUNK_BYTES] * (
@@ -88,33 +87,21 @@ async def test_equal_chunks_are_stored_once(tmp_path: Path) -> None:
 
 
 async def test_too_few_disks_are_refused_before_the_body_is_read(tmp_path: Path) -> None:
-    async def unread() -> AsyncIterator[bytes]:
-        raise AssertionError("the body was read")
-        yield b""
-
     async with running_daemons(tmp_path, up=[1]) as w:
-        with pytest.raises(Unavailable, match="1 disk is up") as caught:
-            async with w.writer.store(unread(), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""):
-                raise AssertionError("it was stored")
-        assert caught.value.code == "TooFewDisks"
+        with raises_code(Unavailable, "TooFewDisks", match="1 disk is up"):
+            await w.store_body(unread(), MIB)
 
 
 @pytest.mark.parametrize(("up", "full"), [((0, 1, 2), (0, 2)), ((0, 1), (1,))])
 async def test_full_disks_are_refused_before_the_body_is_read(
     tmp_path: Path, up: tuple[int, ...], full: tuple[int, ...]
 ) -> None:
-    async def unread() -> AsyncIterator[bytes]:
-        raise AssertionError("the body was read")
-        yield b""
-
     async with running_daemons(tmp_path, up=up, limits=Limits(disk_reserve_bytes=1)) as w:
         for number in full:
             w.files[number].full = True
         await reported(w, dict.fromkeys(full, "full"))
-        with pytest.raises(Unavailable, match=f"of them {len(full)} full; a write needs 2") as caught:
-            async with w.writer.store(unread(), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""):
-                raise AssertionError("it was stored")
-        assert caught.value.code == "NoSpace"
+        with raises_code(Unavailable, "NoSpace", match=f"of them {len(full)} full; a write needs 2"):
+            await w.store_body(unread(), MIB)
         w.files[full[0]].full = False
         await reported(w, {full[0]: "ok"})
         await w.store(random_bytes(MIB))
@@ -128,10 +115,8 @@ async def test_disks_that_fill_up_during_the_write_fail_it(tmp_path: Path) -> No
             w.files[0].full = True
             yield random_bytes(MIB)
 
-        with pytest.raises(Unavailable, match="DiskFull") as caught:
-            async with w.writer.store(filling(), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""):
-                raise AssertionError("it was stored")
-        assert caught.value.code == "NoSpace"
+        with raises_code(Unavailable, "NoSpace", match="DiskFull"):
+            await w.store_body(filling(), MIB)
 
 
 async def reported(w: ChunkDaemons, states: dict[int, str]) -> None:
@@ -174,11 +159,7 @@ async def test_a_daemon_that_dies_in_the_middle_of_a_chunk_does_not_stop_the_wri
                 if sent == CHUNK_BYTES + 4 * MIB:
                     await w.stop(1)
 
-        async with w.writer.store(
-            body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-        ) as stored:
-            found = w.meta.keep(stored)
-            stored.committed()
+        found = await w.store_body(body(), len(data))
         assert await w.fetch(found) == data
 
 
@@ -202,9 +183,7 @@ async def test_an_acknowledgement_after_the_commit_is_reported(tmp_path: Path) -
 async def test_a_straggler_of_an_uncommitted_write_is_dropped(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         w.files[2].gate.clear()
-        async with w.writer.store(
-            packets(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""
-        ):
+        async with w.storing(packets(random_bytes(MIB)), MIB):
             pass
         await all_returned(w)
         w.files[2].gate.set()
@@ -242,7 +221,7 @@ async def test_a_trailing_checksum_is_read_after_the_whole_body(tmp_path: Path) 
 
     async with running_daemons(tmp_path) as w:
         expected = ExpectedDigests(algorithms=("CRC32",), late=late)
-        async with w.writer.store(body(), bucket=BUCKET, size=None, expected=expected, trace_id="") as stored:
+        async with w.storing(body(), None, expected) as stored:
             assert list(stored.checksums) == ["CRC32", "BLAKE3"]
         await all_returned(w)
 
@@ -255,13 +234,8 @@ async def test_a_part_of_an_upload_is_stored_in_chunks_however_small(
 ) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
-        async with w.writer.store(
-            packets(data),
-            bucket=BUCKET,
-            size=size if announced else None,
-            expected=ExpectedDigests(algorithms=("SHA1",)),
-            trace_id="",
-            inline=False,
+        async with w.storing(
+            packets(data), size if announced else None, ExpectedDigests(algorithms=("SHA1",)), inline=False
         ) as stored:
             assert stored.body == Parts((stored.part,))
             assert (stored.part.size, stored.part.md5) == (size, hashlib.md5(data).digest())
@@ -298,10 +272,7 @@ async def test_a_disconnected_client_leaves_no_buffer_in_use(tmp_path: Path) -> 
 
     async with running_daemons(tmp_path) as w:
         with pytest.raises(trio.BrokenResourceError):
-            async with w.writer.store(
-                body(), bucket=BUCKET, size=5 * CHUNK_BYTES, expected=ExpectedDigests(), trace_id=""
-            ):
-                raise AssertionError("it was stored")
+            await w.store_body(body(), 5 * CHUNK_BYTES)
         await all_returned(w)
 
 
@@ -318,19 +289,14 @@ async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path
                 scope.cancel()
 
             w.nursery.start_soon(cancel_later)
-            async with w.writer.store(Body(data, MIB), bucket=BUCKET, size=len(data), expected=NOTHING, trace_id=""):
+            async with w.storing(Body(data, MIB), len(data)):
                 pass
         await all_returned(w)
         assert await w.fetch(await w.store(data)) == data
 
 
 async def test_put_again_renews_under_the_present_revision(tmp_path: Path) -> None:
-    async with (
-        running_daemons(tmp_path) as w,
-        w.writer.store(
-            packets(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""
-        ) as stored,
-    ):
+    async with running_daemons(tmp_path) as w, w.storing(packets(random_bytes(MIB)), MIB) as stored:
         w.meta.revision = 99
         await stored.put_again()
         (chunk,) = stored.chunks()
@@ -339,27 +305,16 @@ async def test_put_again_renews_under_the_present_revision(tmp_path: Path) -> No
 
 
 async def test_put_again_without_the_replicas_is_left_to_the_client(tmp_path: Path) -> None:
-    async with (
-        running_daemons(tmp_path) as w,
-        w.writer.store(
-            packets(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""
-        ) as stored,
-    ):
+    async with running_daemons(tmp_path) as w, w.storing(packets(random_bytes(MIB)), MIB) as stored:
         await w.stop(0)
         await w.stop(1)
-        with pytest.raises(Unavailable) as caught:
+        with raises_code(Unavailable, "PutAgain"):
             await stored.put_again()
-        assert caught.value.code == "PutAgain"
 
 
 async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
     skip_idle_time()
-    async with (
-        running_daemons(tmp_path, renew_s=0.05) as w,
-        w.writer.store(
-            packets(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""
-        ) as stored,
-    ):
+    async with running_daemons(tmp_path, renew_s=0.05) as w, w.storing(packets(random_bytes(MIB)), MIB) as stored:
         w.meta.revision = 50
         await until(lambda: {ack.seen for chunk in stored.chunks() for ack in chunk.acks} == {50})
 
@@ -373,9 +328,7 @@ async def test_uncommitted_chunks_are_renewed_more_often_while_a_disk_is_nearly_
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0)
     async with (
         running_daemons(tmp_path, limits=limits, horizon_full_s=0.4) as w,
-        w.writer.store(
-            packets(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""
-        ) as stored,
+        w.storing(packets(random_bytes(MIB)), MIB) as stored,
     ):
         await reported(w, dict.fromkeys(range(3), "ok"))
         await until(lambda: len(stored.chunks()[0].acks) >= 3)
@@ -399,9 +352,7 @@ async def test_daemons_learn_how_many_small_uploads_are_running(tmp_path, monkey
     monkeypatch.setattr(SmallPuts, "_wanted", lambda self, peer, uploads: announced.append(uploads) or 1)
 
     def store(size):
-        return w.writer.store(
-            packets(random_bytes(size), size), bucket=BUCKET, size=size, expected=NOTHING, trace_id=""
-        )
+        return w.storing(packets(random_bytes(size), size), size)
 
     async with running_daemons(tmp_path) as w:
         async with store(MIB), store(5000) as committed, store(200_000):
@@ -422,9 +373,8 @@ async def test_no_replica_of_a_large_part_fills_the_page_cache(tmp_path, monkeyp
 
     monkeypatch.setattr(ChunkClient, "put", note_put)
     async with running_daemons(tmp_path) as w:
-        data, expected = random_bytes(size), ExpectedDigests()
-        part = w.writer.store(packets(data), bucket=BUCKET, size=size, expected=expected, trace_id="", inline=False)
-        async with part as stored:
+        data = random_bytes(size)
+        async with w.storing(packets(data), size, inline=False) as stored:
             found = w.meta.keep(stored)
             stored.committed()
         assert await w.fetch(found) == data

@@ -7,17 +7,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.http.digests import ExpectedDigests
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
-from tests.api.chunk_daemons import BUCKET, all_returned, packets, running_daemons
+from tests.api.chunk_daemons import all_returned, packets, running_daemons
 from tests.api.local_operations import Body
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
-NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
 
 
@@ -35,11 +33,11 @@ async def test_memory_that_a_dropped_straggler_still_reads_is_not_used_again(
 
         monkeypatch.setattr(w.files[2], "write", held)
         first = random_bytes(CHUNK_BYTES)
-        async with w.writer.store(packets(first), bucket=BUCKET, size=CHUNK_BYTES, expected=NOTHING, trace_id=""):
+        async with w.storing(packets(first), CHUNK_BYTES):
             await trio.to_thread.run_sync(reached.wait)
         await all_returned(w)
         second = random_bytes(CHUNK_BYTES)
-        async with w.writer.store(packets(second), bucket=BUCKET, size=CHUNK_BYTES, expected=NOTHING, trace_id=""):
+        async with w.storing(packets(second), CHUNK_BYTES):
             proceed.set()
             chunk_id = name_chunk(first)[0]
             await until(lambda: w.chunk_file(2, chunk_id).exists())
@@ -59,9 +57,7 @@ async def test_stragglers_hold_a_bounded_amount_of_memory(tmp_path: Path) -> Non
                 most = max(most, w.budget.lent_bytes)
                 yield packet
 
-        async with w.writer.store(
-            body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-        ) as stored:
+        async with w.storing(body(), len(data)) as stored:
             found = w.meta.keep(stored)
         limits = w.config.limits
         assert most <= (limits.upload_chunks_in_flight_max + limits.upload_stragglers_max + 1) * CHUNK_BYTES
@@ -86,9 +82,7 @@ async def test_many_slow_uploads_leave_memory_for_a_fast_one(tmp_path: Path) -> 
                 async for packet in packets(data[100_000:]):
                     yield packet
 
-            async with w.writer.store(
-                body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-            ) as stored:
+            async with w.storing(body(), len(data)) as stored:
                 found = w.meta.keep(stored)
             assert await w.fetch(found) == data
             done.append(number)
@@ -121,11 +115,7 @@ async def test_an_upload_gives_up_a_whole_buffer_that_it_holds_for_long(tmp_path
                 await go_on.wait()
                 yield data[MIB:]
 
-            async with w.writer.store(
-                body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-            ) as stored:
-                found = w.meta.keep(stored)
-                stored.committed()
+            found = await w.store_body(body(), len(data))
             assert await w.fetch(found) == data
 
         async with trio.open_nursery() as nursery:
@@ -143,8 +133,7 @@ async def test_a_long_wait_for_memory_is_refused_with_slow_down(tmp_path: Path) 
     async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=0.05) as w:
         held = [await w.budget.acquire(CHUNK_BYTES) for _ in range(4)]
         with pytest.raises(Unavailable) as caught:
-            async with w.writer.store(Body(random_bytes(MIB)), bucket=BUCKET, size=MIB, expected=NOTHING, trace_id=""):
-                raise AssertionError("it was stored")
+            await w.store_body(Body(random_bytes(MIB)), MIB)
         assert caught.value.code == "SlowDown"
         for buffer in held:
             buffer.release()

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from api.http.digests import DIGESTS, NATIVE, Digester, ExpectedDigests, composite, whole_crc
 from cluster.errors import Refused
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm
+from tests.api.refusals import raises_code
 
 CHECKS: dict[ChecksumAlgorithm, str] = {
     "MD5": "25f9e794323b453885f5181f1b624d0b",
@@ -78,16 +79,14 @@ def test_an_expected_digest_must_be_the_contents(algorithm: ChecksumAlgorithm) -
     digests = digester.digests()
     digests.check(ExpectedDigests())
     digests.check(right)
-    with pytest.raises(Refused, match=algorithm) as caught:
+    with raises_code(Refused, "BadDigest", match=algorithm):
         digests.check(wrong)
-    assert caught.value.code == "BadDigest"
 
 
 def test_a_wrong_sha256_has_the_code_that_was_asked_for() -> None:
     digests = Digester().digests()
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "XAmzContentSHA256Mismatch"):
         digests.check(ExpectedDigests({"SHA256": bytes(32)}, sha256_code="XAmzContentSHA256Mismatch"))
-    assert caught.value.code == "XAmzContentSHA256Mismatch"
 
 
 @pytest.mark.parametrize("algorithm", CRCS)

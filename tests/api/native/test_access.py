@@ -4,7 +4,7 @@ import json
 
 from tests.api.s3.example_requests import OWNERSHIP
 from tests.api.s3.signed_client import two_users
-from tests.api.users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 
 KEEP = (
@@ -48,8 +48,7 @@ async def test_an_access_mode_opens_a_bucket_and_keeps_other_statements() -> Non
 
 
 async def test_authenticated_read_needs_a_key() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         ann = {"authorization": f"Bearer ANNKEY:{ANN_SECRET}"}
         await cluster.call("PUT", "/buckets/one")
         await cluster.put("/buckets/one/objects/k", b"hello")

@@ -14,7 +14,7 @@ from metaraft.protocol.queries.objects import FindObjects
 from tests.api.bucket_snapshots.aliases import commit, snapshot
 from tests.api.operator.administrators import root_of, statement
 from tests.api.s3.signed_client import Client
-from tests.api.users import ANN, ANN_SECRET, BOB_SECRET, add_ann_and_bob
+from tests.api.users import ANN, ANN_SECRET, BOB_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, refused, running_cluster
 
 OBJECTS = {
@@ -133,8 +133,7 @@ async def test_a_search_needs_the_right_to_list_its_prefix():
 
 
 async def test_the_owner_of_a_bucket_finds_no_metadata_of_another_accounts_object():
-    async with running_cluster(chunkds=1, s3=S3Config(new_buckets="acls")) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1, s3=S3Config(new_buckets="acls")) as cluster:
         ann, bob = Client(cluster, "ANNKEY", ANN_SECRET), Client(cluster, "BOBKEY", BOB_SECRET)
         await ann("PUT", "/drop", b"", {"x-amz-acl": "public-read-write"})
         for acl in ("private", "bucket-owner-read"):

@@ -218,12 +218,16 @@ async def test_completing_an_upload_creates_a_version() -> None:
         first = (await cluster.put(A, b"1")).json["version_id"]
         created = (await cluster.call("POST", f"{BOX}/uploads?key=a")).json["upload_id"]
         await cluster.put(f"{BOX}/uploads/{created}/parts/1?key=a", LARGE)
+        assert (await cluster.get(A)).body == b"1"
         made = await cluster.call("POST", f"{BOX}/uploads/{created}?key=a")
         assert made.status == 200
         assert made.json["version_id"] == made.headers["x-version-id"]
         assert [each["version_id"] for each in await versions(cluster)] == [made.json["version_id"], first]
-        assert (await cluster.get(A)).body == LARGE
+        named = f"{A}?version={made.json['version_id']}"
+        assert (await cluster.get(A)).body == (await cluster.get(named)).body == LARGE
         assert (await cluster.get(f"{A}?version={first}")).body == b"1"
+        assert (await cluster.call("DELETE", named)).status == 204
+        assert (await cluster.get(A)).body == b"1"
 
 
 async def test_date_conditions_apply_to_the_named_version() -> None:

@@ -23,6 +23,7 @@ from metaraft.protocol.results import Result
 from metaraft.rows.schema import LEVEL
 from metaraft.state.buckets import UPLOADS_ENDED_MAX
 from tests.api.local_metadata import FakeMetadata
+from tests.api.refusals import raises_code
 from tests.api.whole_cluster import running_cluster
 
 SCHEME = Replicated(3)
@@ -68,9 +69,8 @@ async def filled(level: int) -> AsyncIterator[Filled]:
 @pytest.mark.parametrize("level", range(1, LEVEL + 1))
 async def test_a_bucket_with_only_uploads_is_deleted_with_them(level: int) -> None:
     async with filled(level) as made:
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "BucketNotEmpty"):
             await made.buckets.delete("spare", call())
-        assert refused.value.code == "BucketNotEmpty"
         assert await made.uploads() == ["a", "a", "b"]
         for _ in range(2):  # a client that lost the response retries
             await made.buckets.delete("spare", call("an SDK's call"), with_uploads=True)
@@ -83,9 +83,8 @@ async def test_a_bucket_with_only_uploads_is_deleted_with_them(level: int) -> No
 async def test_a_refused_deletion_keeps_the_uploads(level: int) -> None:
     async with filled(level) as made:
         await made.do(PutObject("spare", 2, "k", 1, "e", "text/plain", Inline(b"x")))
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "BucketNotEmpty"):
             await made.buckets.delete("spare", call(), with_uploads=True)
-        assert refused.value.code == "BucketNotEmpty"
         assert await made.uploads() == ["a", "a", "b"]
 
 

@@ -2,6 +2,7 @@
 
 import hashlib
 import zlib
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,30 +12,16 @@ from api.data.segments import part_span
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
 from api.http.version_ids import parse_version
-from api.operations.values import Changes, Description, NamedPart, NewObject, PartStored, Source, Written
-from cluster.errors import Refused
+from api.operations.values import Changes, Description, NamedPart, NewObject, PartStored, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.commands.uploads import CopyPart
-from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Replicated, Upload, Which
+from metaraft.protocol.model import Checksum, Replicated, Upload, Which
 from tests.api.local_operations import PLAIN, LocalOperations, running_operations
 from tests.api.refusals import refusal
 from tests.polling import until
 from tests.seeded import random_bytes
-
-
-async def copy(o: LocalOperations, source: Source, key: str, algorithm: ChecksumAlgorithm | None = None) -> Written:
-    """Copy an object as it is."""
-    return await o.do.objects.copy(
-        source,
-        ("bucket", key),
-        NewObject(Changes()),
-        source_condition=NO_CONDITION,
-        condition=NO_CONDITION,
-        call=o.call(),
-        algorithm=algorithm,
-    )
 
 
 async def copy_part(
@@ -160,23 +147,6 @@ async def test_a_part_copy_checks_its_source_and_condition(tmp_path: Path) -> No
         await refusal("NoSuchUpload", copy_part(o, source, span, upload))
 
 
-def out_of_range(_size: int) -> Span:
-    raise Refused("InvalidRange", "the range is not in the source")
-
-
-async def test_the_caller_refuses_a_range_that_the_source_does_not_have(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        await o.put("a", b"0123")
-        upload = await o.begin("copy")
-        target = ("bucket", "copy", upload.upload_id, 1)
-        await refusal(
-            "InvalidRange",
-            o.do.upload_parts.copy(
-                Source("bucket", "a"), out_of_range, target, source_condition=NO_CONDITION, call=o.call()
-            ),
-        )
-
-
 @pytest.mark.parametrize("kind", [CopyPart, CopyObject])
 async def test_a_source_that_changes_during_the_copy_is_read_again(tmp_path: Path, kind: type[Command]) -> None:
     async with running_operations(tmp_path) as o:
@@ -194,7 +164,7 @@ async def test_a_source_that_changes_during_the_copy_is_read_again(tmp_path: Pat
             stored = await copy_part(o, Source("bucket", "a"), Span(0, 5000), upload)
             await o.complete(upload, NamedPart(1, stored.etag))
         else:
-            await copy(o, Source("bucket", "a"), "copy", "CRC32")
+            await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32")
         assert o.meta.before is None
         assert await o.get("copy") == new
 
@@ -219,7 +189,7 @@ async def test_a_copy_of_an_object_in_parts_shares_them(tmp_path: Path) -> None:
         parts = [random_bytes(5000), random_bytes(6000)]
         made = await o.upload("a", *parts)
         chunks = o.chunks_on_disks()
-        written = await copy(o, Source("bucket", "a"), "copy")
+        written = await o.copy(Source("bucket", "a"), "copy")
         assert (written.etag, written.size, written.checksums) == (made.etag, made.size, made.checksums)
         assert o.chunks_on_disks() == chunks
         await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
@@ -231,15 +201,15 @@ async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(
         data = random_bytes(100_000)
         await o.put("a", data)
         crc = Checksum(zlib.crc32(data).to_bytes(4, "big"))
-        written = await copy(o, Source("bucket", "a"), "b", "CRC32")
+        written = await o.copy(Source("bucket", "a"), "b", algorithm="CRC32")
         assert next(iter(written.checksums.items())) == ("CRC32", crc)
         assert set(written.checksums) == {"CRC32", "CRC64NVME", "SHA256", "BLAKE3"}
         for number in range(3):
             await o.disks.stop(number)
-        again = await copy(o, Source("bucket", "b"), "c", "SHA256")
+        again = await o.copy(Source("bucket", "b"), "c", algorithm="SHA256")
         assert next(iter(again.checksums.items())) == ("SHA256", Checksum(hashlib.sha256(data).digest()))
         assert set(again.checksums) == set(written.checksums)
-        assert list((await copy(o, Source("bucket", "c"), "d")).checksums) == list(again.checksums)
+        assert list((await o.copy(Source("bucket", "c"), "d")).checksums) == list(again.checksums)
 
 
 async def test_a_composite_checksum_becomes_a_full_one_on_request(tmp_path: Path) -> None:
@@ -247,9 +217,9 @@ async def test_a_composite_checksum_becomes_a_full_one_on_request(tmp_path: Path
         upload = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
         datas = [random_bytes(5000), random_bytes(6000)]
         made = await o.complete(upload, *[await o.part(upload, number, data) for number, data in enumerate(datas, 1)])
-        assert (await copy(o, Source("bucket", "a"), "same")).checksums == made.checksums
+        assert (await o.copy(Source("bucket", "a"), "same")).checksums == made.checksums
         whole = Checksum(hashlib.sha256(b"".join(datas)).digest())
-        assert (await copy(o, Source("bucket", "a"), "b", "SHA256")).checksums == {"SHA256": whole}
+        assert (await o.copy(Source("bucket", "a"), "b", algorithm="SHA256")).checksums == {"SHA256": whole}
 
 
 async def test_a_copy_keeps_or_replaces_the_metadata_of_its_source(tmp_path: Path) -> None:
@@ -257,14 +227,7 @@ async def test_a_copy_keeps_or_replaces_the_metadata_of_its_source(tmp_path: Pat
         await o.put("a", b"data", new=NewObject(Description("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"})))
 
         async def copied(replace: Description | None, tags: dict[str, str] | None) -> tuple[object, ...]:
-            await o.do.objects.copy(
-                Source("bucket", "a"),
-                ("bucket", "c"),
-                NewObject(Changes(replace, tags)),
-                source_condition=NO_CONDITION,
-                condition=NO_CONDITION,
-                call=o.call(),
-            )
+            await o.copy(Source("bucket", "a"), "c", new=NewObject(Changes(replace, tags)))
             version = (await o.find("c")).version
             return version.content_type, version.headers, version.user_metadata, version.tags
 
@@ -279,35 +242,25 @@ async def test_a_copy_returns_its_source_version_and_its_own(tmp_path: Path) -> 
         await o.do.buckets.set_versioning("bucket", "enabled", o.call())
         first, second = await o.put("a", b"1"), await o.put("a", b"2")
         assert first.version_id is not None
-        written = await copy(o, Source("bucket", "a", Which(first.revision)), "b")
+        written = await o.copy(Source("bucket", "a", Which(first.revision)), "b")
         assert (written.source_version_id, written.version_id[:16]) == (first.version_id, f"{written.revision:016x}")
         assert await o.get("b") == b"1"
-        assert (await copy(o, Source("bucket", "a"), "b")).source_version_id == second.version_id
+        assert (await o.copy(Source("bucket", "a"), "b")).source_version_id == second.version_id
         marker = await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
-        await refusal("NoSuchKey", copy(o, Source("bucket", "a"), "b"))
+        await refusal("NoSuchKey", o.copy(Source("bucket", "a"), "b"))
         named = parse_version(marker.version_id or "")
-        await refusal("InvalidRequest", copy(o, Source("bucket", "a", named), "b"))
+        await refusal("InvalidRequest", o.copy(Source("bucket", "a", named), "b"))
         assert await o.get("b") == b"2"
 
 
 async def test_a_copy_retried_after_its_source_was_deleted_gives_the_first_result(tmp_path: Path) -> None:
     async with running_operations(tmp_path, up=False) as o:
         await o.put("a", b"data")
-
-        async def once(idempotency: str) -> Written:
-            return await o.do.objects.copy(
-                Source("bucket", "a"),
-                ("bucket", "copy"),
-                NewObject(Changes()),
-                source_condition=NO_CONDITION,
-                condition=NO_CONDITION,
-                call=o.call(idempotency),
-            )
-
-        first = await once("k")
+        copy = partial(o.copy, Source("bucket", "a"), "copy")
+        first = await copy(idempotency="k")
         await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
-        assert await once("k") == first
-        await refusal("NoSuchKey", once("l"))
+        assert await copy(idempotency="k") == first
+        await refusal("NoSuchKey", copy(idempotency="l"))
 
 
 async def test_a_copy_reads_a_source_that_appears_while_it_is_refused(tmp_path: Path) -> None:
@@ -319,15 +272,7 @@ async def test_a_copy_reads_a_source_that_appears_while_it_is_refused(tmp_path: 
                 await o.put("a", b"data")
 
         o.meta.before = come
-        written = await o.do.objects.copy(
-            Source("bucket", "a"),
-            ("bucket", "copy"),
-            NewObject(Changes()),
-            source_condition=NO_CONDITION,
-            condition=NO_CONDITION,
-            call=o.call("k"),
-            algorithm="CRC32C",
-        )
+        written = await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32C", idempotency="k")
         assert next(iter(written.checksums)) == "CRC32C"
 
 

@@ -32,11 +32,7 @@ async def test_a_copy_survives_the_disk_of_its_source(tmp_path, in_parts):
         else:
             described = Description("text/csv", {"cache-control": "no-store"}, {"by": "me"}, {"a": "b"})
             await o.put("k", DATA, "single", NewObject(described))
-        conditions = {"source_condition": NO_CONDITION, "condition": NO_CONDITION}
-        first, again = [
-            await o.do.objects.copy(SOURCE, ("bucket", "k"), NewObject(Changes()), call=o.call("once"), **conditions)
-            for _ in range(2)
-        ]
+        first, again = [await o.copy(SOURCE, "k", idempotency="once") for _ in range(2)]
         assert first == again
         source, copy = (await o.find("k", "single")).version, (await o.find("k")).version
         for field in ("size", "content_type", "headers", "user_metadata", "tags"):
@@ -53,8 +49,7 @@ async def test_a_copy_that_is_stored_anew_has_the_lock_that_it_asked_for(tmp_pat
         await o.do.buckets.create("locked", o.call(), lock=BucketLock())
         await o.put("k", DATA, "single")
         new = NewObject(Changes(), lock=Lock(Retention("COMPLIANCE", UNTIL_MS_MAX), hold=True))
-        conditions = {"source_condition": NO_CONDITION, "condition": NO_CONDITION}
-        await o.do.objects.copy(SOURCE, ("locked", "k"), new, call=o.call(), **conditions)
+        await o.copy(SOURCE, "k", "locked", new)
         assert (await o.find("k", "locked")).version.lock == new.lock
 
 

@@ -11,25 +11,12 @@ from api.http.conditions import NO_CONDITION
 from api.http.digests import DIGESTS, Digester
 from api.operations.values import NamedPart, Written
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
 from metaraft.protocol.queries.uploads import ListParts
 from tests.api.local_operations import PART_BYTES_MIN, PLAIN, LocalOperations, digest, etag_of, running_operations
 from tests.api.refusals import refusal
 from tests.seeded import random_bytes
-
-
-async def test_completing_again_returns_the_same_while_the_object_exists(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload = await o.begin("a")
-        parts = [await o.part(upload, number, bytes([number]) * 2000) for number in (1, 2)]
-        first = await o.complete(upload, *parts)
-        assert await o.complete(upload, *parts) == first
-        await refusal("NoSuchUpload", o.complete(upload, parts[0]))
-        await o.put("a", b"another")
-        await refusal("NoSuchUpload", o.complete(upload, *parts))
-
 
 DATAS = (b"1" * 2000, b"2" * 2000, b"3")
 
@@ -122,23 +109,6 @@ async def test_the_object_has_the_checksum_that_its_upload_was_created_with(
         written = await complete((algorithm, value), kind, 4001)
         assert written.checksums == {algorithm: Checksum(value, kind)}
         assert (await o.find("a")).version.checksums == written.checksums
-
-
-async def test_a_condition_is_decided_when_the_upload_is_completed(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload, parts = await three_parts(o)
-        await o.put("a", b"there")
-
-        async def complete(condition: Condition) -> Written:
-            return await o.do.uploads.complete(
-                "bucket", "a", upload.upload_id, parts, condition=condition, call=o.call()
-            )
-
-        await refusal("PreconditionFailed", complete(Condition(if_none_match=("*",))))
-        await refusal("PreconditionFailed", complete(Condition(if_match=("0" * 32,))))
-        assert await o.get("a") == b"there"
-        etag = hashlib.md5(b"there").hexdigest()
-        assert (await complete(Condition(if_match=(etag,)))).etag == etag_of(*DATAS)
 
 
 async def test_parts_that_change_during_the_completion_are_read_again(tmp_path: Path) -> None:

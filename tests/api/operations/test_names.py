@@ -23,6 +23,7 @@ from api.s3.protocol.operation import COMMON_HEADERS
 from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
 from cluster.limits import Limits
+from tests.api.refusals import raises_code
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=200)
 LIMITS = Limits()
@@ -80,9 +81,8 @@ def test_special_characters_in_paths_are_part_of_the_key(raw: bytes, key: str) -
     ],
 )
 def test_an_invalid_key_is_refused(raw: bytes, code: str) -> None:
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, code):
         decode_key(raw)
-    assert refused.value.code == code
 
 
 def test_a_key_may_have_1024_bytes() -> None:
@@ -147,9 +147,8 @@ def test_valid_bucket_names(name: str) -> None:
     ],
 )
 def test_invalid_bucket_names(name: str) -> None:
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, "InvalidBucketName"):
         check_bucket(name)
-    assert refused.value.code == "InvalidBucketName"
 
 
 @given(KEYS, KEYS, st.text(st.characters(exclude_categories=["Cs"]), max_size=20))
@@ -250,9 +249,8 @@ def test_digests_are_read_from_all_their_headers(headers: dict[str, str], md5: s
     ],
 )
 def test_invalid_digests_are_refused(headers: dict[str, str]) -> None:
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, "InvalidDigest"):
         expected_digests(headers)
-    assert refused.value.code == "InvalidDigest"
 
 
 def test_user_metadata_has_no_prefix_and_is_limited_in_bytes() -> None:

@@ -11,7 +11,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from tests.api.cli.served import commands
 from tests.api.served_cluster import served
-from tests.api.users import ANN, BOB, add_ann_and_bob, operator
+from tests.api.users import ANN, BOB, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import refused, running_cluster
 from tests.seeded import random_bytes
 
@@ -39,8 +39,7 @@ async def test_the_retry_of_the_write_that_filled_the_quota_gets_its_result():
 
 
 async def test_only_root_sets_quotas_and_status_and_metrics_show_them():
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         await cluster.call("PUT", "/buckets/anns/objects/a", b"x" * 95, key=ANN)
         quota = {"kind": "user", "name": "ann", "bytes": 95, "bytes_max": 100, "objects": 1, "objects_max": None}
@@ -72,8 +71,7 @@ async def test_the_command_changes_one_limit_and_keeps_the_other():
 
 
 async def test_other_accounts_learn_nothing_of_the_owners_usage():
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         statement = {"Effect": "Allow", "Principal": {"CanonicalUser": "bob-id"}, "Action": "s3:*"}
         statement["Resource"] = ["arn:aws:s3:::anns", "arn:aws:s3:::anns/*"]
@@ -108,16 +106,14 @@ async def test_the_command_does_not_take_a_full_quota_for_a_wrong_key(tmp_path):
 
 
 async def test_a_user_without_rights_learns_that_only_root_sets_quotas():
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         for bucket in ("default", "missing"):
             answer = await cluster.call("PUT", f"/buckets/{bucket}/quota", b'{"bytes_max": 1}', key=BOB)
             assert (answer.status, b"only the root key may change a quota" in answer.body) == (403, True)
 
 
 async def test_the_quota_of_an_owner_shows_its_unfinished_uploads():
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await operator(cluster, "PUT", "/users/ann/quota", {"bytes_max": 100})
         for bucket in ("one", "two"):
             await cluster.call("PUT", f"/buckets/{bucket}", key=ANN)

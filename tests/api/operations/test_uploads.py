@@ -71,29 +71,6 @@ async def test_a_part_written_again_replaces_the_first_and_unnamed_parts_are_lef
         assert await o.get("a") == b"one" * 1000 + b"3" * 2000
 
 
-async def test_an_aborted_upload_accepts_no_parts_and_leaves_no_chunks(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload = await o.begin("a")
-        part = await o.part(upload, 1, b"x" * 2000)
-        await o.do.uploads.abort("bucket", "a", upload.upload_id, o.call())
-        await refusal("NoSuchUpload", o.do.uploads.abort("bucket", "a", upload.upload_id, o.call()))
-        await refusal("NoSuchUpload", o.part(upload, 2, b"y"))
-        await refusal("NoSuchUpload", o.complete(upload, part))
-        await refusal("NoSuchUpload", o.do.upload_reads.parts("bucket", "a", upload.upload_id, 0, 10, o.call()))
-        await refusal("NoSuchKey", o.find("a"))
-        await o.do.buckets.delete("bucket", o.call())
-
-
-async def test_an_upload_is_not_visible_before_it_is_completed(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.put("a", b"old")
-        upload = await o.begin("a")
-        part = await o.part(upload, 1, b"new")
-        assert await o.get("a") == b"old"
-        assert (await o.complete(upload, part)).existed
-        assert await o.get("a") == b"new"
-
-
 async def test_an_object_has_the_metadata_of_its_upload(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         described = Description("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})

@@ -13,7 +13,17 @@ from api.operations.values import Description, NewObject
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.commands.objects import Condition
-from tests.api.users import ANN, ANN_SECRET, BAD_USERS, BOB, BOB_SECRET, add, add_ann_and_bob, operator, users
+from tests.api.users import (
+    ANN,
+    ANN_SECRET,
+    BAD_USERS,
+    BOB,
+    BOB_SECRET,
+    add,
+    cluster_of_ann_and_bob,
+    operator,
+    users,
+)
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
 
 SMALL = b"hello"
@@ -63,8 +73,7 @@ async def test_generated_values_differ_between_users() -> None:
 
 
 async def test_a_user_may_have_several_keys_and_each_can_be_removed() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         made = (await operator(cluster, "POST", "/users/ann/keys")).json
         assert set(made) == {"user", "access_key", "secret_key"}
         second = {"authorization": f"Bearer {made['access_key']}:{made['secret_key']}"}
@@ -82,8 +91,7 @@ async def test_a_user_may_have_several_keys_and_each_can_be_removed() -> None:
 
 
 async def test_removing_a_user_removes_its_keys_but_not_its_buckets() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         assert (await operator(cluster, "DELETE", "/users/ann")).status == 204
         assert (await cluster.call("GET", "/buckets/anns", key=ANN)).status == 401
@@ -188,8 +196,7 @@ async def test_the_operator_port_also_limits_concurrent_requests() -> None:
 
 
 async def test_a_user_can_access_only_its_own_buckets() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.put("/objects/roots", SMALL)
         assert (await cluster.call("PUT", "/buckets/anns", key=ANN)).json["owner"] == "ann-id"
         assert (await cluster.call("PUT", "/buckets/anns/objects/k", SMALL, key=ANN)).status == 201
@@ -224,8 +231,7 @@ async def test_a_user_can_access_only_its_own_buckets() -> None:
 
 
 async def test_a_copy_requires_read_access_to_its_source() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.put("/objects/secret", b"roots own")
         await cluster.call("PUT", "/buckets/bobs", key=BOB)
         for source, status in (
@@ -244,8 +250,7 @@ async def test_a_copy_requires_read_access_to_its_source() -> None:
 
 
 async def test_a_user_lists_its_own_buckets_and_no_page_reveals_another_name() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         for number in range(4):
             await cluster.call("PUT", f"/buckets/anns-{number}", key=ANN)
             await cluster.call("PUT", f"/buckets/bobs-{number}", key=BOB)
@@ -266,8 +271,7 @@ async def test_a_user_lists_its_own_buckets_and_no_page_reveals_another_name() -
 
 
 async def test_an_upload_in_progress_does_not_end_in_a_bucket_of_another_owner() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/handed", key=ANN)
 
         async def body() -> AsyncIterator[bytes]:
@@ -294,8 +298,7 @@ async def test_an_upload_in_progress_does_not_end_in_a_bucket_of_another_owner()
 
 
 async def test_idempotency_keys_are_separate_for_each_user() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         again = {"idempotency-key": "k1"}
         assert (await cluster.call("PUT", "/buckets/shared", headers=again, key=ANN)).status == 201
         assert (await cluster.call("PUT", "/buckets/shared", headers=again, key=BOB)).status == 409

@@ -14,9 +14,8 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
 from metaraft.protocol.originals import version_id
-from metaraft.protocol.queries.objects import ListedVersion
 from tests.api.local_operations import PLAIN, Body, LocalOperations, running_operations
-from tests.api.refusals import refusal
+from tests.api.refusals import raises_code, refusal
 
 
 @given(st.integers(0, 2**64 - 1))
@@ -34,9 +33,8 @@ def test_the_null_version_has_the_id_null() -> None:
 
 @pytest.mark.parametrize("text", ["", "Null", "0", "0" * 15, "0" * 201, "<" * 16, "٣" * 16, "0" * 16 + "\n"])
 def test_an_invalid_version_id_is_refused(text: str) -> None:
-    with pytest.raises(Refused, match="Invalid version id specified") as caught:
+    with raises_code(Refused, "InvalidArgument", match="Invalid version id specified"):
         parse_version(text)
-    assert caught.value.code == "InvalidArgument"
 
 
 @given(st.binary(min_size=16, max_size=16))
@@ -46,9 +44,8 @@ def test_upload_ids_are_parsed_back(raw: bytes) -> None:
 
 @pytest.mark.parametrize("text", ["", "null", "0" * 31, "0" * 33, "A" * 32, "x" * 32])
 def test_an_invalid_upload_id_is_refused_as_missing(text: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "NoSuchUpload"):
         parse_upload_id(text)
-    assert caught.value.code == "NoSuchUpload"
 
 
 async def enable(o: LocalOperations) -> None:
@@ -139,18 +136,6 @@ async def test_while_versioning_is_suspended_there_is_one_null_version(tmp_path:
         assert await get(o, "a", first.version_id or "") == b"1"
 
 
-async def test_an_object_uploaded_in_parts_is_a_version_like_any_other(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await enable(o)
-        old = await o.put("a", b"old")
-        made = await o.upload("a", b"x" * 5000, b"y")
-        assert made.existed
-        assert await o.get("a") == await get(o, "a", made.version_id or "") == b"x" * 5000 + b"y"
-        assert await get(o, "a", old.version_id or "") == b"old"
-        await delete(o, "a", made.version_id)
-        assert await o.get("a") == b"old"
-
-
 async def test_a_write_after_a_delete_marker_counts_as_a_new_object(tmp_path: Path) -> None:
     async with running_operations(tmp_path, up=False) as o:
         await enable(o)
@@ -196,45 +181,6 @@ async def test_each_version_has_its_own_tags(tmp_path: Path) -> None:
             "MethodNotAllowed", o.do.objects.set_tags("bucket", "a", {}, o.call(), version=parse_version(text))
         )
         assert error.detail == {"delete_marker": "true", "version_id": text}
-
-
-@pytest.mark.parametrize("limit", [1, 2, 1000])
-async def test_all_versions_are_listed_in_pages_newest_first(tmp_path: Path, limit: int) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        await o.put("a", b"0")
-        await enable(o)
-        for key in ("a", "b/1", "b/2", "c"):
-            await o.put(key, b"1")
-        await delete(o, "a")
-        seen: list[ListedVersion] = []
-        prefixes: list[str] = []
-        key, after = "", None
-        while True:
-            page = await o.do.listing.versions("bucket", "", "/", key, after, limit, o.call())
-            assert len(page.versions) + len(page.prefixes) <= limit
-            seen += page.versions
-            prefixes += page.prefixes
-            if page.next_after is None:
-                break
-            key, revision = page.next_after
-            after = None if revision is None else Which(revision)
-        assert [(one.key, one.null, one.latest, one.delete_marker) for one in seen] == [
-            ("a", False, True, True),
-            ("a", False, False, False),
-            ("a", True, False, False),
-            ("c", False, True, False),
-        ]
-        assert prefixes == ["b/"]
-
-
-async def test_a_listing_continues_after_the_null_version(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        await enable(o)
-        first = await o.put("a", b"1")
-        await suspend(o)
-        await o.put("a", b"2")
-        page = await o.do.listing.versions("bucket", "", "", "a", Which(None), 1000, o.call())
-        assert [one.revision for one in page.versions] == [first.revision]
 
 
 async def test_bucket_settings_are_returned_unchanged(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from tests.api.iam.sdk import document, running_sdk
-from tests.api.users import ANN, BOB, add, add_ann_and_bob, operator
+from tests.api.users import ANN, BOB, add, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, WholeCluster, refused, running_cluster
 
 READ = {"Sid": "Read", "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::anns/*"}
@@ -31,8 +31,7 @@ async def explain(
 
 
 async def test_the_statement_that_decides_is_named_and_requests_agree() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         assert (await cluster.call("PUT", "/buckets/anns", key=ANN)).status == 201
         assert (await cluster.call("PUT", "/buckets/anns/objects/cat", b"cat", key=ANN)).status == 201
         await add(cluster, "app", buckets=["anns"], rights=["read"])  # type: ignore[arg-type]
@@ -153,8 +152,7 @@ async def test_invalid_questions_are_refused_with_what_is_allowed() -> None:
 
 
 async def test_only_the_root_key_may_ask() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         for path in ("/access/check", "/access/explain?action=s3:ListAllMyBuckets"):
             for key, status in ((None, 401), (ANN, 403)):
                 assert (await operator(cluster, "POST", path, key=key)).status == status
@@ -194,8 +192,7 @@ async def test_a_new_key_has_a_warning_for_rights_that_its_user_lacks() -> None:
 
 
 async def test_an_account_is_removed_after_its_users() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         await operator(cluster, "POST", "/users", {"name": "app", "buckets": ["anns"], "rights": ["read"]})
         error = refused(await operator(cluster, "DELETE", "/users/ann"), 409, "DeleteConflict")

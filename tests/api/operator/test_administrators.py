@@ -13,7 +13,7 @@ from api.s3.auth.payload import HEADER
 from api.s3.auth.signer import sign_headers
 from api.server.connection_limits import ClientGone
 from tests.api.operator.administrators import BUILT_IN, Person, policy, root_of, statement
-from tests.api.users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
 
 READING = {action for action in CLUSTER_ACTIONS if action.startswith("trilith:Read")}
@@ -68,8 +68,7 @@ async def test_each_route_needs_the_action_that_its_document_names() -> None:
 
 
 async def test_the_policies_of_another_account_make_no_administrator() -> None:
-    async with running_cluster(chunkds=1) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1) as cluster:
         ann = await Person(cluster).use("ANNKEY", ANN_SECRET)
         for person in (ann, await ann.add_user("hers", "ClusterAdministrator")):
             assert await person.actions() == set()

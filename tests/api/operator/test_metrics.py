@@ -38,7 +38,7 @@ from metaraft.protocol.replication import Rules
 from metaraft.protocol.targets import Target
 from tests.api.native.bodies import LARGE, SMALL
 from tests.api.operator.scraping import samples, scrape, value
-from tests.api.users import ANN, add_ann_and_bob, operator
+from tests.api.users import ANN, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.metaraft import memory_member
 from tests.polling import until
@@ -255,8 +255,7 @@ async def test_the_log_names_who_was_refused_or_changed_something(capfd: pytest.
 
 
 async def test_others_are_refused() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         refused(await operator(cluster, "GET", "/metrics", key=None), 401, "Unauthorized")
         refused(await operator(cluster, "GET", "/metrics", key=ANN), 403, "AccessDenied")
         refused(await operator(cluster, "GET", "/metrics/x", key=None), 401, "Unauthorized")

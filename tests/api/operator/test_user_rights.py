@@ -10,7 +10,7 @@ import trio
 from api.access.rights import Grant, policy_of, rights_of
 from metaraft.protocol.iam.commands import SetInlinePolicy
 from metaraft.protocol.iam.model import Entity
-from tests.api.users import ANN, add, add_ann_and_bob, operator
+from tests.api.users import ANN, add, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 
 
@@ -37,8 +37,7 @@ NOTHING = dict.fromkeys(("put", "get", "list", "delete", "remove", "other", "mak
 
 
 async def test_a_user_with_rights_may_do_that_in_the_account_of_the_bucket_and_nothing_else() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         assert (await cluster.call("PUT", "/buckets/photos", key=ANN)).status == 201
         assert (await cluster.call("PUT", "/buckets/photos/objects/cat", b"cat", key=ANN)).status == 201
         body = {"name": "app", "buckets": ["photos"], "rights": ["read", "write"]}
@@ -54,8 +53,7 @@ async def test_a_user_with_rights_may_do_that_in_the_account_of_the_bucket_and_n
 
 
 async def test_the_rights_of_a_user_can_be_replaced() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         await cluster.put("/buckets/photos")
         await cluster.put("/buckets/photos/objects/cat", b"cat")
@@ -105,8 +103,7 @@ async def test_a_key_narrows_its_user_until_it_is_deactivated() -> None:
 
 @pytest.mark.parametrize(("path", "body"), [("/users", {"name": "app"}), ("/users/ann/keys", {})])
 async def test_the_secret_of_a_key_is_returned_even_if_the_key_expires_meanwhile(path, body, monkeypatch):
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         times = chain([0.0], repeat(2e9))
         monkeypatch.setattr("api.operator.users.time", SimpleNamespace(time=lambda: next(times)))
         made = await operator(cluster, "POST", path, body | {"expires": "2020-01-01T00:00Z"})
@@ -129,8 +126,7 @@ async def test_a_retry_adds_a_user_with_rights_once() -> None:
 
 
 async def test_invalid_rights_are_refused_and_add_nothing() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         for given, status, code in (
             ({"buckets": ["default"]}, 400, "InvalidArgument"),

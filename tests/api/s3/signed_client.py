@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
 from api.s3.protocol import xml
-from tests.api.users import ANN_SECRET, BOB_SECRET, add_ann_and_bob
-from tests.api.whole_cluster import WholeCluster, running_cluster
+from tests.api.users import ANN_SECRET, BOB_SECRET, cluster_of_ann_and_bob
+from tests.api.whole_cluster import WholeCluster
 from tests.http_response import HttpResponse
 
 HOST = "test"
@@ -207,8 +207,7 @@ async def session(client: Client, **parameters: str) -> Client:
 
 @asynccontextmanager
 async def two_users() -> AsyncIterator[TwoUsers]:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         found = TwoUsers(cluster, Client(cluster, "ANNKEY", ANN_SECRET), Client(cluster, "BOBKEY", BOB_SECRET))
         for client, bucket, data in ((found.ann, "anns", ANN_DATA), (found.bob, "bobs", BOB_DATA)):
             assert (await client("PUT", f"/{bucket}")).status == 200

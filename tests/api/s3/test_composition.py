@@ -7,12 +7,11 @@ import pytest
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
 from chaos.harness.signing import Signer
-from tests.api.users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 
 BODY = b"some bytes"
-WRONG = hashlib.sha256(b"other bytes").hexdigest()
 
 
 def signature(
@@ -76,8 +75,7 @@ async def test_a_bucket_in_the_host_header_takes_precedence_over_the_path() -> N
 )
 @pytest.mark.exhaustive
 async def test_every_operation_refuses_callers_without_permission(access: str, secret: str, expected: str) -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         await cluster.put("/objects/x", BODY)
         for operation in OPERATIONS:
             if operation.target == "service" or operation.name in ("CreateBucket", "PostObject"):
@@ -115,8 +113,7 @@ async def test_a_body_that_differs_from_its_signature_is_not_stored() -> None:
 
 
 async def test_users_own_the_buckets_that_they_create() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         for target, body in (("/anns", b""), ("/anns/x", BODY)):
             assert (await signed(cluster, "PUT", target, body, access="ANNKEY", secret=ANN_SECRET)).status == 200
         answer = await signed(cluster, "GET", "/", access="ANNKEY", secret=ANN_SECRET)

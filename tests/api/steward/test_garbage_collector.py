@@ -10,8 +10,7 @@ import trio
 from msgspec.msgpack import encode
 
 from api.data.nodes import NodeState
-from api.http.conditions import NO_CONDITION
-from api.operations.values import Changes, NewObject, Source
+from api.operations.values import Source
 from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
@@ -26,7 +25,7 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.retry import level_too_low
-from tests.api.refusals import refusal
+from tests.api.refusals import raises_code, refusal
 from tests.api.steward.local_steward import (
     DATA_BYTES,
     HOUR_MS,
@@ -228,14 +227,7 @@ async def test_a_commit_after_the_horizon_is_refused_with_put_again(tmp_path: Pa
 async def test_a_copied_object_keeps_its_chunks(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "a")
-        await o.do.objects.copy(
-            Source("bucket", "a"),
-            ("bucket", "b"),
-            NewObject(Changes()),
-            source_condition=NO_CONDITION,
-            condition=NO_CONDITION,
-            call=o.call(),
-        )
+        await o.copy(Source("bucket", "a"), "b")
         await delete(o, "a")
         await s.rounds()
         await assert_whole(o, "b", data)
@@ -348,14 +340,6 @@ async def test_an_upload_that_is_completed_in_time_is_not_aborted(tmp_path: Path
         await assert_whole(o, "a", data)
 
 
-async def test_the_time_after_which_an_upload_is_abandoned_can_be_set(tmp_path: Path) -> None:
-    async with steward(tmp_path) as (o, s):
-        await o.begin("a")
-        o.meta.state.now_ms += 2001
-        s.collector = s.with_timings(upload_abandoned_s=2)
-        assert await s.round() == Tally(uploads=1)
-
-
 @pytest.mark.parametrize(
     ("wall_ms", "state_ms"),
     [(TOLERANCE_MS, 0), (HOUR_MS, 0), (TOLERANCE_MS, TOLERANCE_MS)],
@@ -396,9 +380,8 @@ async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: P
             o.meta.commits.clear()
 
         o.meta.before = once(kind, replace)
-        with pytest.raises(Refused) as raised:
+        with raises_code(Refused, "StaleSteward"):
             await s.round()
-        assert raised.value.code == "StaleSteward"
         assert {type(command) for command in o.meta.commits} == {kind}
         s.epoch = 2
         await s.rounds()

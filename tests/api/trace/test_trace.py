@@ -5,7 +5,7 @@ import json
 import pytest
 
 from api.trace import pages, recorder
-from tests.api.users import ANN, ANN_SECRET, add_ann_and_bob, operator
+from tests.api.users import ANN, ANN_SECRET, add_ann_and_bob, cluster_of_ann_and_bob, operator
 from tests.api.whole_cluster import refused, running_cluster, start_api
 from tests.polling import until
 from tests.steady import skip_idle_time
@@ -88,8 +88,7 @@ async def test_a_page_waits_for_the_extra_processes_of_a_node():
 
 async def test_refusals(monkeypatch):
     monkeypatch.setattr(pages, "READERS_MAX", 0)
-    async with running_cluster(chunkds=1) as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob(chunkds=1) as cluster:
         refused(await cluster.call("GET", "/trace", key=ANN, app=cluster.apps.operator), 403, "AccessDenied")
         for query in ("status=4", "ms_min=-1", "cursor=trace..0", "user=", "key=a"):
             refused(await operator(cluster, "GET", f"/trace?{query}"), 400, "InvalidArgument")

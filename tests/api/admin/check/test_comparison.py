@@ -8,7 +8,6 @@ import msgspec
 import pytest
 import trio
 
-from api.admin.check import replicas
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
@@ -37,11 +36,6 @@ from tests.api.steward.local_steward import delete, once, rows, settled, stop_da
 from tests.seeded import random_bytes
 
 COPIES = Replicated(3)
-
-
-@pytest.fixture(autouse=True)
-def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
 
 
 async def lose(o: LocalOperations, key: str) -> str:

@@ -206,32 +206,26 @@ async def test_a_daemon_that_stops_during_the_check_counts_as_silent(tmp_path: P
         assert (found.silent, found.chunks, found.whole) == ([clients[2].name], 1, True)
 
 
-async def test_reported_objects_are_bounded_and_all_are_counted(tmp_path: Path) -> None:
+async def test_reported_objects_are_bounded_and_all_are_counted(tmp_path: Path, monkeypatch) -> None:
     async with running_operations(tmp_path) as o:
         for number in range(4):
             await stored(o, f"k{number}")
         for chunk in replicas(o):
             for file in files_of(o, chunk):
                 file.unlink()
-        before, consistency.NAMED_MAX = consistency.NAMED_MAX, 3
-        try:
-            found = await check(o)
-        finally:
-            consistency.NAMED_MAX = before
+        monkeypatch.setattr(consistency, "NAMED_MAX", 3)
+        found = await check(o)
         assert (len(found.objects), found.objects_missing) == (3, 4)
         assert msgspec.json.decode(msgspec.json.encode(found), type=Report) == found
 
 
-async def test_traced_chunks_are_bounded_and_the_others_are_counted(tmp_path: Path) -> None:
+async def test_traced_chunks_are_bounded_and_the_others_are_counted(tmp_path: Path, monkeypatch) -> None:
     async with running_operations(tmp_path) as o:
         for number in range(4):
             await stored(o, f"k{number}")
         for chunk in replicas(o):
             for file in files_of(o, chunk):
                 file.unlink()
-        before, consistency.LACKING_MAX = consistency.LACKING_MAX, 3
-        try:
-            found = await check(o)
-        finally:
-            consistency.LACKING_MAX = before
+        monkeypatch.setattr(consistency, "LACKING_MAX", 3)
+        found = await check(o)
         assert (found.missing, found.objects_missing, found.untraced, found.whole) == (4, 3, 1, False)

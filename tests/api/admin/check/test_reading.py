@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.admin.check import replicas
 from api.admin.check.reading import Read, Unread
 from api.cli.check import command
 from api.cli.main import main
@@ -15,11 +14,6 @@ from cluster.errors import Refused, Unavailable
 from tests.api.admin.local_admin import chunk_of, read_and_compare
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored
-
-
-@pytest.fixture(autouse=True)
-def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
 
 
 @pytest.mark.exhaustive

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from api.admin.check import replicas
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.cli.check import command
 from api.client.names import Name
@@ -19,11 +18,6 @@ from metaraft.rows.schema import Kind
 from tests.api.admin.local_admin import admin_of, check, compare, read_and_compare
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded
-
-
-@pytest.fixture(autouse=True)
-def _no_pauses(monkeypatch):
-    monkeypatch.setattr(replicas, "SETTLE_S", 0.01)
 
 
 def printed(report, capsys):

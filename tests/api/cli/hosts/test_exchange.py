@@ -26,6 +26,7 @@ from api.cli.hosts.protocol import (
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
 from cluster.ports import free_ports
+from tests.api.refusals import raises_code
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -53,9 +54,8 @@ def test_a_token_has_all_that_a_host_needs_and_hides_its_secret() -> None:
     ],
 )
 def test_a_mistyped_token_is_refused(change: object) -> None:
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, "BadToken"):
         decode_token(change(encode_token(TOKEN)))  # type: ignore[operator]
-    assert refused.value.code == "BadToken"
 
 
 def test_a_request_is_accepted_once_and_unchanged() -> None:
@@ -70,9 +70,8 @@ def test_a_request_is_accepted_once_and_unchanged() -> None:
         (other_secret, NONCE, sealed),
         (other_invitation, NONCE, sealed),
     ):
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "BadToken"):
             open_request(token, nonce, message)
-        assert refused.value.code == "BadToken"
 
 
 class Invited:
@@ -160,9 +159,8 @@ async def test_the_last_response_arrives_before_the_invitation_ends() -> None:
 async def test_a_host_learns_that_there_is_no_invitation_any_more(age_s: int, text: str) -> None:
     [port] = free_ports(1)
     token = msgspec.structs.replace(TOKEN, host="127.0.0.1", port=port, expires_s=int(time.time()) - age_s)
-    with pytest.raises(Unavailable, match=text) as error:
+    with raises_code(Unavailable, "NoInvitation", match=text):
         await ask(token)
-    assert error.value.code == "NoInvitation"
 
 
 async def drain(stream: trio.abc.ReceiveStream) -> None:

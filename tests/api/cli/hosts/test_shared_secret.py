@@ -16,6 +16,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.local.listed_hosts import read_hosts
 from cluster.ports import INVITATION_PORT, require_reachable_name
+from tests.api.refusals import raises_code
 
 SECRET = b"0123456789abcdef0123456789abcdef"
 
@@ -40,9 +41,8 @@ def test_a_secret_is_read_as_editors_save_it(tmp_path: Path, content: bytes, exp
     if expected is not None:
         assert read_secret(file) == expected
         return
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, "BadSecret"):
         read_secret(file)
-    assert refused.value.code == "BadSecret"
 
 
 async def test_a_host_with_the_secret_is_served() -> None:
@@ -62,10 +62,9 @@ async def test_a_host_with_the_secret_is_served() -> None:
         async with connected(_at(known, port)) as connection:
             assert await connection.request(Joined("10.0.0.2")) == Noted()
         guessed, *_ = shared_token(SECRET[::-1], "127.0.0.1")
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "OtherInvitation"):
             async with connected(_at(guessed, port)):
                 pass
-        assert refused.value.code == "OtherInvitation"
         nursery.cancel_scope.cancel()
     assert requests == [Joined("10.0.0.2")]
 
@@ -75,9 +74,8 @@ def _at(token: Token, port: int) -> Token:
 
 
 def test_a_name_that_means_loopback_is_refused() -> None:
-    with pytest.raises(Refused) as refused:
+    with raises_code(Refused, "BadAddress"):
         require_reachable_name("localhost")
-    assert refused.value.code == "BadAddress"
     require_reachable_name("10.0.0.1")
 
 

@@ -30,6 +30,13 @@ async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:
     return await trio.to_thread.run_sync(function, *arguments)
 
 
+async def with_clients(test: Callable[[Access, Access, S3Client, S3Client], None]) -> None:
+    """Run a blocking test with two clusters, the source and the target, and then a client of each."""
+    async with two_clusters() as (source, target):
+        with S3Client(source) as of_source, S3Client(target) as of_target:
+            await in_thread(test, source, target, of_source, of_target)
+
+
 @pytest.fixture(autouse=True)
 def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

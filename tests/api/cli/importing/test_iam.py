@@ -20,6 +20,7 @@ from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
+from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.minio_volumes.importing import with_target
@@ -144,9 +145,8 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
             (("LISTER0123456789", "lister-secret"), "GET", "/box/x", False),
         ):
             assert allowed(access, key, secret, method, path) == expected, (key, method, path)
-        with pytest.raises(Refused) as refused:
+        with raises_code(Refused, "InvalidAccessKeyId"):
             allowed(access, "former", "former-secret", "GET", "/box/x")
-        assert refused.value.code == "InvalidAccessKeyId"
         again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
         assert set(again["created"].values()) == {0}
         assert len(again["existing"]) == 15
@@ -181,9 +181,8 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
             assert allowed(access, f"{prefix}fine", secret, "GET", "/")
             assert not allowed(access, "of-off", secret, "GET", "/")
             for name in names[2:-1] if prefix else names[2:]:
-                with pytest.raises(Refused) as refused:
+                with raises_code(Refused, "InvalidAccessKeyId"):
                     allowed(access, prefix + name, secret, "GET", "/")
-                assert refused.value.code == "InvalidAccessKeyId"
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
         await trio.to_thread.run_sync(test, access, operator)

@@ -11,7 +11,7 @@ from api.console.zips import downloads
 from api.server.connection_limits import ClientGone
 from cluster.limits import Limits
 from tests.api.console.signed_in import Browser
-from tests.api.users import ANN_SECRET, add_ann_and_bob
+from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import refused, running_cluster
 
 LARGE = Random(1).randbytes(300_000)
@@ -52,8 +52,7 @@ async def test_a_zip_file_has_the_selected_objects_and_folders() -> None:
 
 
 async def test_each_object_is_read_with_the_rights_that_the_session_has_then() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
+    async with cluster_of_ann_and_bob() as cluster:
         root, ann = Browser(cluster), Browser(cluster)
         await root.sign_in()
         await ann.sign_in("ANNKEY", ANN_SECRET)

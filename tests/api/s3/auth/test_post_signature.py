@@ -14,6 +14,7 @@ from botocore.credentials import Credentials
 from api.s3.auth.post_policy import parse_policy
 from api.s3.auth.post_signature import PostClaim, parse_post, verify_post
 from cluster.errors import Refused
+from tests.api.refusals import raises_code
 from tests.api.s3.messages import ACCESS_KEY, SECRET
 
 NOW = datetime(2015, 12, 29, tzinfo=UTC).timestamp()
@@ -136,9 +137,8 @@ def test_a_form_with_a_part_of_a_signature_is_refused(name: str, change: str | N
 @pytest.mark.parametrize("name", ["Policy", "AWSAccessKeyId", "Signature"])
 def test_a_form_with_a_part_of_a_version_2_signature_is_refused(name: str) -> None:
     fields = {each: value for each, value in FORM_V2.items() if each != name.lower()}
-    with pytest.raises(Refused, match=f"'{name}'") as caught:
+    with raises_code(Refused, "InvalidArgument", match=f"'{name}'"):
         parse_post(fields, v2=True)
-    assert caught.value.code == "InvalidArgument"
 
 
 @pytest.mark.parametrize(
@@ -155,15 +155,13 @@ def test_a_form_with_a_part_of_a_version_2_signature_is_refused(name: str) -> No
     ],
 )
 def test_invalid_signature_fields_are_refused(changes: dict[str, str], refused: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, refused):
         parse_post({**FORM, **changes}, v2=True)
-    assert caught.value.code == refused
 
 
 def test_version_2_is_refused_by_default() -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidRequest"):
         parse_post(FORM_V2)
-    assert caught.value.code == "InvalidRequest"
     assert claim_of(FORM_V2, v2=True) == PostClaim(ACCESS_KEY, "e30=", "s")
 
 

@@ -9,6 +9,7 @@ from api.http.messages import Request
 from api.s3.auth.payload import Payload, Unsigned, Whole, payload_of
 from api.s3.auth.signed_body import Body, open_body
 from cluster.errors import Refused
+from tests.api.refusals import raises_code
 from tests.api.s3.auth.chunked_bodies import FORMS, SIGNED, UNSIGNED_TRAILER, chunk_key, frame, key_of
 from tests.api.s3.messages import message
 
@@ -97,9 +98,8 @@ async def test_trailers_are_not_available_before_the_end() -> None:
 
 async def test_a_wrong_chunk_signature_is_refused() -> None:
     request = chunked(frame(SIGNED, [b"abcd", b"ef"], key=chunk_key("6" * 64)))
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "SignatureDoesNotMatch"):
         await read(open_body(request, SIGNED, chunk_key()))
-    assert caught.value.code == "SignatureDoesNotMatch"
 
 
 async def test_errors_of_the_connection_are_raised() -> None:
@@ -109,9 +109,8 @@ async def test_errors_of_the_connection_are_raised() -> None:
             raise Refused("RequestTimeout", "too slow")
 
     request = Request("PUT", b"/b/k", b"", {"x-amz-decoded-content-length": "6"}, Broken(), 20, "", "", 0.0)
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "RequestTimeout"):
         await read(open_body(request, UNSIGNED_TRAILER, None))
-    assert caught.value.code == "RequestTimeout"
 
 
 def test_signed_chunks_need_a_signed_request() -> None:

@@ -8,6 +8,7 @@ from api.s3.formats.acl import NamedGrant, RequestedAcl, acl_in_headers, parse_a
 from api.s3.formats.owners import owner_element
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import GRANTS_MAX, Grant
+from tests.api.refusals import raises_code
 
 ALICE = Principal("a1", "user", "Alice & Co")
 GROUP = "http://acs.amazonaws.com/groups/global/AllUsers"
@@ -73,9 +74,8 @@ def test_the_display_name_of_another_owner_is_not_disclosed() -> None:
     ],
 )
 def test_an_invalid_acl_document_is_malformed(document: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "MalformedACLError"):
         parse_acl(document.encode())
-    assert caught.value.code == "MalformedACLError"
 
 
 HEADERS: list[tuple[dict[str, str], RequestedAcl | None]] = [
@@ -115,9 +115,8 @@ def test_headers_have_a_canned_list_or_grants(headers: dict[str, str], requested
     ],
 )
 def test_invalid_headers_are_refused(headers: dict[str, str], code: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, code):
         acl_in_headers(headers)
-    assert caught.value.code == code
 
 
 def test_an_owner_does_not_get_the_name_of_a_user_in_its_account() -> None:

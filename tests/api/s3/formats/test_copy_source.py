@@ -7,6 +7,7 @@ from api.operations.values import Source
 from api.s3.formats.copy_source import parse_copy_range, parse_source
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
+from tests.api.refusals import raises_code
 
 
 @pytest.mark.parametrize(
@@ -58,9 +59,8 @@ def test_a_copy_source_is_decoded_once(value: str, source: Source) -> None:
     ],
 )
 def test_an_invalid_copy_source_is_refused(value: str, code: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, code):
         parse_source(value)
-    assert caught.value.code == code
 
 
 def test_a_copy_range_has_both_ends() -> None:
@@ -75,21 +75,18 @@ def test_a_copy_range_has_both_ends() -> None:
      "bytes = 0-2", "bytes=0-2 ", "Bytes=0-2", "bytes=" + "0" * 8000 + "-1", "bytes=\u0660-\u0661"],
 )  # fmt: skip
 def test_other_forms_of_copy_ranges_are_invalid_arguments(header: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidArgument"):
         parse_copy_range(header, 10, most=100)
-    assert caught.value.code == "InvalidArgument"
 
 
 @pytest.mark.parametrize("header", ["bytes=0-10", "bytes=10-10", "bytes=5-4", "bytes=0-999999999999999999"])
 def test_a_copy_range_outside_the_source_is_refused(header: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidRange"):
         parse_copy_range(header, 10, most=100)
-    assert caught.value.code == "InvalidRange"
 
 
 def test_a_copy_range_over_the_size_limit_is_refused() -> None:
     assert parse_copy_range("bytes=0-99", 1000, most=100) == Span(0, 100)
     for header in ("bytes=0-100", None):
-        with pytest.raises(Refused) as caught:
+        with raises_code(Refused, "InvalidRequest"):
             parse_copy_range(header, 1000, most=100)
-        assert caught.value.code == "InvalidRequest"

@@ -19,6 +19,7 @@ from api.s3.protocol.lookup import requested_version
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.model import Inline, Version, Which
+from tests.api.refusals import raises_code
 
 LIMITS = Limits()
 ROOT = Principal("root", "root")
@@ -164,15 +165,13 @@ def test_a_query_can_override_response_headers() -> None:
 
 
 def test_anonymous_requests_cannot_override_response_headers() -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidRequest"):
         override_headers([], {"response-content-type": "text/html"}, ANONYMOUS)
-    assert caught.value.code == "InvalidRequest"
 
 
 def test_an_override_cannot_inject_a_header() -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidArgument"):
         override_headers([], {"response-content-type": "text/html\r\nSet-Cookie: x"}, ROOT)
-    assert caught.value.code == "InvalidArgument"
 
 
 # ---- versions
@@ -186,13 +185,11 @@ def test_a_version_is_selected_by_its_id() -> None:
 
 @pytest.mark.parametrize("text", ["", "1", "x" * 8192, "00000000000000<>", "\0", "é"])
 def test_an_invalid_version_id_is_refused(text: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidArgument"):
         requested_version({"versionId": text})
-    assert caught.value.code == "InvalidArgument"
 
 
 def test_a_request_that_creates_a_version_cannot_have_a_version_id() -> None:
     refuse_version_id({"x-id": "PutObject"})
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidArgument"):
         refuse_version_id({"versionId": "null"})
-    assert caught.value.code == "InvalidArgument"

@@ -5,12 +5,12 @@ import tarfile
 from contextlib import suppress
 from random import Random
 
-import pytest
 from awscrt.checksums import crc32c
 
 from api.s3.minio import archives, s2
 from cluster.errors import Refused
 from cluster.limits import MIB
+from tests.api.refusals import raises_code
 from tests.api.s3.minio.packing import packed
 
 
@@ -72,18 +72,16 @@ def test_what_cannot_be_stored_whole_is_refused(monkeypatch):
         *(packed("a", pax_headers=one) for one in ({"size": "-512"}, {"GNU.sparse.size": "9"}, {"a": "x" * 20_000})),
         packed("a", pax_headers={str(number): "x" for number in range(101)}),
     ):
-        with pytest.raises(Refused) as raised:
+        with raises_code(Refused, "InvalidRequest"):
             files(sent)
-        assert raised.value.code == "InvalidRequest"
 
 
 def test_s25_decompression_takes_small_steps_and_ends_at_the_limit(monkeypatch):
     monkeypatch.setattr(archives, "ARCHIVE_BYTES_MAX", 9 * MIB)
     for sent in (gzip.compress(bytes(8 * MIB)) * 99, s2.MAGIC[0] + zeros(4 * MIB) * 999):
         sizes = []
-        with pytest.raises(Refused) as raised:
+        with raises_code(Refused, "EntityTooLarge"):
             sizes.extend(map(len, archives.decompressed(sent)))
-        assert raised.value.code == "EntityTooLarge"
         assert max(sizes) < 5 * MIB < sum(sizes) <= 9 * MIB
     tiny_elements = s2.MAGIC[0] + frame(bytes(20_000), bytes(40_000))
     assert len([*archives.decompressed(tiny_elements)]) >= 20

@@ -24,6 +24,7 @@ from api.s3.protocol.errors import STATUS
 from cluster.errors import Refused
 from metaraft.protocol.model import Version
 from tests.api.local_metadata import access_over
+from tests.api.refusals import raises_code
 from tests.api.s3.browser_forms import BOUNDARY, CONTENT_TYPE, Condition, body, part, signed, signed_v2
 from tests.api.s3.example_requests import TAGS
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
@@ -407,9 +408,8 @@ async def test_a_file_is_refused_as_soon_as_it_exceeds_the_limit() -> None:
     form = body(signed("default", NAME, conditions), b"")
     pieces = Pieces(itertools.chain([form[: form.rindex(b"\r\n--")]], itertools.repeat(bytes(65536))))
     async with running_cluster() as cluster:
-        with pytest.raises(Refused) as caught:
+        with raises_code(Refused, "EntityTooLarge"):
             await posts(cluster).handle(request(pieces), "default")
-        assert caught.value.code == "EntityTooLarge"
         assert pieces.taken == 1 + 16
         assert await nothing_stored(cluster)
 
@@ -437,9 +437,8 @@ async def test_a_form_has_the_permissions_of_its_signer() -> None:
     async with running_cluster(chunkds=0) as cluster:
         for bucket, code in (("default", "AccessDenied"), ("missing", "NoSuchBucket")):
             form = Pieces([body(signed(bucket, NAME), b"hi")])
-            with pytest.raises(Refused) as caught:
+            with raises_code(Refused, code):
                 await posts(cluster, Principal("someone", "user")).handle(request(form), bucket)
-            assert caught.value.code == code
         assert await nothing_stored(cluster)
 
 

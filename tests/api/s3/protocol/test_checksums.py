@@ -24,6 +24,7 @@ from api.s3.protocol.checksums import (
 from cluster.errors import Refused
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm
 from tests.api.local_operations import digest
+from tests.api.refusals import raises_code
 from tests.api.s3.local_dialect import b64, crc32, md5, sha1, sha256
 
 CRC32 = crc32(b"content")
@@ -79,9 +80,8 @@ def test_a_trailer_is_computed_from_the_start_and_compared_at_the_end(algorithm:
 def test_a_missing_announced_trailer_is_refused() -> None:
     found = expected_digests({}, Trailing("x-amz-checksum-crc32"), DEFAULT)
     assert found.late is not None
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "MalformedTrailerError"):
         found.late()
-    assert caught.value.code == "MalformedTrailerError"
 
 
 def test_an_invalid_checksum_in_a_trailer_is_refused() -> None:
@@ -158,9 +158,8 @@ def test_a_body_is_checked_if_the_request_states_any_digest() -> None:
 def test_algorithm_names_are_case_insensitive() -> None:
     assert parse_algorithm("crc64nvme") == "CRC64NVME"
     for name in ("", "MD4", "BLAKE3", "CRC64", "é"):
-        with pytest.raises(Refused) as caught:
+        with raises_code(Refused, "InvalidRequest"):
             parse_algorithm(name)
-        assert caught.value.code == "InvalidRequest"
 
 
 # ---- uploads
@@ -189,9 +188,8 @@ def test_the_checksum_of_an_upload_may_end_in_its_number_of_parts() -> None:
     ],
 )
 def test_an_invalid_checksum_of_an_upload_is_refused(headers: dict[str, str]) -> None:
-    with pytest.raises(Refused) as caught:
+    with raises_code(Refused, "InvalidRequest"):
         stated_for_upload(headers, 3)
-    assert caught.value.code == "InvalidRequest"
 
 
 # ---- responses

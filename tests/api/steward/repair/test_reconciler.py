@@ -44,12 +44,14 @@ from tests.polling import until
 NEW = Disk(b"an empty disk...", "n1", "z", 1)
 
 
-@asynccontextmanager
-async def replaced(
-    root: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncGenerator[tuple[LocalOperations, Reconciler, int]]:
-    """A store with a chunk whose first disk was replaced, its counter, and the epoch of the lease."""
+@pytest.fixture(autouse=True)
+def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+
+
+@asynccontextmanager
+async def replaced(root: Path) -> AsyncGenerator[tuple[LocalOperations, Reconciler, int]]:
+    """A store with a chunk whose first disk was replaced, its counter, and the epoch of the lease."""
     async with steward(root) as (o, s):
         await stored(o, "k")
         await o.meta.commit(ReplaceDisk(o.disks.clients[0].disk_id, NEW, ()), deadline=trio.current_time() + 5)
@@ -61,10 +63,8 @@ async def counted(o: LocalOperations) -> UnderReplicated | None:
     return (await o.disks.nodes.space.read(since=trio.current_time())).under_replicated
 
 
-async def test_under_replicated_chunks_are_counted_until_there_are_none(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+async def test_under_replicated_chunks_are_counted_until_there_are_none(tmp_path: Path) -> None:
+    async with replaced(tmp_path) as (o, count, epoch):
         before = await counted(o)
         assert before is not None
         assert before.chunks is None
@@ -77,10 +77,8 @@ async def test_under_replicated_chunks_are_counted_until_there_are_none(
         assert await counted(o) is None
 
 
-async def test_a_late_acknowledgement_is_found_by_the_second_check(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+async def test_a_late_acknowledgement_is_found_by_the_second_check(tmp_path: Path) -> None:
+    async with replaced(tmp_path) as (o, count, epoch):
         reported: list[int] = []
 
         async def add_holder(command: object) -> None:
@@ -98,10 +96,8 @@ async def test_a_late_acknowledgement_is_found_by_the_second_check(
         assert await counted(o) is None
 
 
-async def test_a_replica_that_is_not_on_its_disk_does_not_count(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+async def test_a_replica_that_is_not_on_its_disk_does_not_count(tmp_path: Path) -> None:
+    async with replaced(tmp_path) as (o, count, epoch):
         chunk_id = bytes.fromhex(next(iter(rows(o))))
         for number in (1, 2):
             o.disks.chunk_file(number, chunk_id).unlink()
@@ -111,8 +107,8 @@ async def test_a_replica_that_is_not_on_its_disk_does_not_count(
             assert (found.chunks, found.lost) == (1, number - 1)
 
 
-async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path) -> None:
+    async with replaced(tmp_path) as (o, count, epoch):
         with pytest.raises(Refused) as refused:
             await count.count(epoch + 1)
         assert refused.value.code == "StaleSteward"
@@ -121,8 +117,7 @@ async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path, monkeypa
         assert found.chunks is None
 
 
-async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_a_deleted_replica_is_made_again(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         old = o.disks.clients[0].disk_id
@@ -140,7 +135,6 @@ async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pyte
 async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
 ) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(scanner, "PAGE_MAX", 3)
     monkeypatch.setattr(scanner, "REMEMBERED_MAX", 2 if known_by_name else 1)
     async with steward(tmp_path) as (o, s):
@@ -183,10 +177,7 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
         await assert_whole(o, "k", data)
 
 
-async def test_a_corrupt_source_is_passed_over_and_repaired_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_a_corrupt_source_is_passed_over_and_repaired_next(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
@@ -237,10 +228,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
         await assert_whole(o, "k", data)
 
 
-async def test_chunks_are_repaired_at_level_1_which_has_no_count(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_chunks_are_repaired_at_level_1_which_has_no_count(tmp_path: Path) -> None:
 
     async def refuse(command: object) -> None:
         if isinstance(command, CountUnderReplicated):
@@ -258,7 +246,6 @@ async def test_chunks_are_repaired_at_level_1_which_has_no_count(
 async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(repair_module, "CALLS_PER_DISK", 2)
     async with steward(tmp_path) as (o, s):
         for key in "abcde":
@@ -348,8 +335,7 @@ async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
         assert trio.current_time() - began >= 0.3
 
 
-async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
         await stored(o, "k")
         (chunk_id,) = map(bytes.fromhex, rows(o))
@@ -375,7 +361,6 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monke
 async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(progress, "REPORT_S", 0.0)
 
     async def fail(command: object) -> None:
@@ -401,7 +386,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
 async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_mended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+    async with replaced(tmp_path) as (o, count, epoch):
         tried = reconciler._Attempt()
 
         async def step() -> str:
@@ -421,7 +406,6 @@ async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_mended(
 
 
 async def test_a_routine_count_places_only_its_sample_and_the_faulty_chunks(tmp_path, monkeypatch):
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(scanner, "SAMPLED_MAX", 1)
     placed, order = set(), DiskSet.order
     monkeypatch.setattr(DiskSet, "order", lambda *given: placed.add(given[1].chunk_id) or order(*given))
@@ -465,7 +449,6 @@ async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp
 
 
 async def test_a_shared_count_that_a_later_count_has_overtaken_begins_anew(tmp_path, monkeypatch):
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(scanner, "PAGE_MAX", 1)
     async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
         for key in "ab":
