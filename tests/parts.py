@@ -4,6 +4,8 @@
 checks: their seeds are fixed. `make soak` searches with fresh seeds, and `make bench` measures speed.
 """
 
+from pathlib import Path
+
 IN_PROCESS = ("quick", "slow")
 
 GATE = (*IN_PROCESS, "guarantees")
@@ -21,6 +23,9 @@ PARTS = (*GATE, *FULL, "soak", "bench")
 
 SIM_SEED = "TRILITH_SIM_SEED"
 """Environment variable: the first seed of the simulators. It is 1, unless `make soak` or the user sets it."""
+
+SLOW_FILES = frozenset(Path(__file__).with_name("slow_files.txt").read_text().split())
+"""All tests of these files count as marked `slow`, so `make test` does not even import them."""
 
 _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_prometheus", "test_site"))
 
@@ -45,7 +50,9 @@ def part_of(test_id, markers):
         return "models"
     if "probe" in markers:
         return "cluster" if test_id.startswith("tests/probe/") else "nodes"
-    return "exhaustive" if "exhaustive" in markers else "slow" if "slow" in markers else "quick"
+    if "exhaustive" in markers:
+        return "exhaustive"
+    return "slow" if "slow" in markers or test_id.partition("::")[0] in SLOW_FILES else "quick"
 
 
 def parts_of(item):

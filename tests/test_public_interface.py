@@ -46,7 +46,6 @@ def test_flags_of_the_roles() -> None:
 
 
 @pytest.mark.parametrize("port", STEPS)
-@pytest.mark.slow
 async def test_routes(port: str) -> None:
     assert missing("routes", {name: [step.route for step in steps] for name, steps in STEPS.items()}) == []
     async with running_cluster() as cluster:
@@ -83,7 +82,6 @@ def test_settings() -> None:
     assert set(recorded("configuration")) - set(interface.configuration_keys()) == set()
 
 
-@pytest.mark.slow
 def test_error_codes() -> None:
     assert set(recorded("error codes")) - interface.error_codes() == set()
 

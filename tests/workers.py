@@ -19,13 +19,10 @@ from random import Random
 import pytest
 from xdist.scheduler import EachScheduling, LoadScopeScheduling
 
-from tests.parts import COMPUTING, IN_PROCESS, PARTS, SIM_SEED, WAITING, parts_of
+from tests.parts import COMPUTING, IN_PROCESS, PARTS, SIM_SEED, SLOW_FILES, WAITING, parts_of
 
 NICENESS = 5
 """Chosen: such a worker has a third of the usual weight, so it still meets the deadlines of `tests/polling.py`."""
-
-_MARKED = {"slow": b"mark.slow", "guarantees": b"guarantee", "alone": b"mark.alone", "bench": b"mark.bench"}
-"""Only the files with this text have tests of the part."""
 
 _LONGEST = (
     "tests/clients",
@@ -67,14 +64,24 @@ def pytest_configure_node(node):
 def pytest_ignore_collect(collection_path, config):
     if not collection_path.match("test_*.py"):
         return None
-    if (parts := config.option.part) and all(part in _MARKED for part in parts):
-        text = collection_path.read_bytes()
-        if not any(_MARKED[part] in text for part in parts):
-            return True
+    name = str(collection_path.relative_to(config.rootpath))
+    if config.option.part and not any(_may_have(part, name, collection_path) for part in config.option.part):
+        return True
     if _is_divided(config) and (worker := getattr(config, "workerinput", None)):
-        share = zlib.crc32(bytes(collection_path.relative_to(config.rootpath))) % worker["workercount"]
-        return worker["workerid"] != f"gw{share}" or None
+        return worker["workerid"] != f"gw{zlib.crc32(name.encode()) % worker['workercount']}" or None
     return None
+
+
+def _may_have(part, name, file):
+    """Whether a file can have tests of a part. The answer is cheaper than the file's import."""
+    match part:
+        case "quick":
+            return name not in SLOW_FILES
+        case "slow" if name in SLOW_FILES:
+            return True
+        case "slow" | "guarantees" | "alone" | "bench":
+            return f"mark.{part.removesuffix('s')}" in file.read_text()
+    return True
 
 
 def pytest_collection_modifyitems(config, items):

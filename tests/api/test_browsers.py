@@ -39,6 +39,7 @@ async def test_like_minio_whoever_may_read_a_key_learns_that_it_is_missing() -> 
             assert (await ann("PUT", "/files/ann/copy", headers={"x-amz-copy-source": key})).status == status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "location"),
     [

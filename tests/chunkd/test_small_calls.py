@@ -17,6 +17,7 @@ from tests.chunkd.transfers import file_of, get, get_into, put
 from tests.seeded import random_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, BLOCK_BYTES + 1, CALL_BYTES_MAX, CALL_BYTES_MAX + 1])
 async def test_a_small_chunk_needs_no_connection_of_its_own(tmp_path: Path, size: int) -> None:
     data = random_bytes(size)

@@ -105,6 +105,7 @@ def test_before_configure_the_log_leaves_standard_output_alone(capsys: pytest.Ca
     assert "early" in captured.err
 
 
+@pytest.mark.slow
 def test_a_full_disk_loses_lines_and_does_not_end_the_process() -> None:
     code = "from cluster.log import *; configure('api', 'api-1'); get_logger('x').info('lost'); print('goes on')"
     with Path("/dev/full").open("wb") as full:
@@ -140,6 +141,7 @@ def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str])
     assert done.stdout == "\n"
 
 
+@pytest.mark.slow
 def test_a_slow_reader_of_the_log_does_not_block_the_process(tmp_path: Path) -> None:
     code = """
 from cluster.log import configure, get_logger

@@ -78,6 +78,7 @@ def test_the_order_is_pinned() -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weights", [(100, 100, 100), (100, 200, 300), (1, 1, 8)])
 def test_disks_win_in_proportion_to_their_weight(weights: tuple[int, ...]) -> None:
     disks = [Disk(bytes([number]) * 16, str(number), weight) for number, weight in enumerate(weights)]
@@ -87,6 +88,7 @@ def test_disks_win_in_proportion_to_their_weight(weights: tuple[int, ...]) -> No
         assert wins[number] / count == pytest.approx(weight / sum(weights), abs=0.02)
 
 
+@pytest.mark.slow
 def test_adding_or_removing_a_disk_moves_only_its_own_chunks() -> None:
     disks = [Disk(bytes([number]) * 16, str(number)) for number in range(6)]
     moved = 0

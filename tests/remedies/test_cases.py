@@ -4,6 +4,8 @@ import ast
 from itertools import takewhile
 from pathlib import Path
 
+import pytest
+
 from api.cli.commands import LISTED
 from api.operator import status
 
@@ -78,6 +80,7 @@ def without_case(source, cases):
             yield problem[0], problem[2]
 
 
+@pytest.mark.slow
 def test_each_problem_with_a_command_has_a_case():
     nodes = [node for file in Path(__file__).parent.glob("test_*.py") for node in ast.walk(ast.parse(file.read_text()))]
     cases = {tuple(_texts(one.args)) for one in nodes if isinstance(one, ast.Call) and ast.unparse(one.func) == "mends"}

@@ -39,7 +39,6 @@ async def limited(iam: LocalIam, kind: str, policy: dict[str, Any]) -> Signer:
 
 
 @pytest.mark.parametrize("kind", ["user", "session"])
-@pytest.mark.slow
 async def test_s14_keys_made_by_limited_credentials_never_exceed_them(kind: str) -> None:
     """With random policies: Ann makes a user with a key, if she may; he then may do nothing that she may not."""
     given = allowed = 0
@@ -137,7 +136,6 @@ PAIRS = [f"ANNKEY:{BOB_SECRET}", f"ANNKEY:{SECRET}", "ANNKEY:", f"{ACCESS}:{ANN_
 """Known access keys with wrong secrets, and an unknown one."""
 
 
-@pytest.mark.slow
 async def test_s18_an_unknown_key_and_a_wrong_secret_get_the_same_response_everywhere() -> None:
     headers = [f"Bearer {pair}" for pair in PAIRS]
     headers += [f"Basic {base64.b64encode(pair.encode()).decode()}" for pair in PAIRS]

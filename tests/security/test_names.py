@@ -4,8 +4,6 @@ import io
 import re
 import tarfile
 
-import pytest
-
 from api.s3.protocol import xml
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
@@ -195,7 +193,6 @@ async def make_deleted(on: TwoUsers, key: str) -> None:
     assert (await on.ann("DELETE", f"/anns/{key}")).status == 204
 
 
-@pytest.mark.slow
 async def test_s13_anonymous_requests_get_the_same_error_for_existing_and_missing_objects() -> None:
     """To the byte, also in a bucket of which a policy or a list has made a part public."""
     async with two_users() as on:

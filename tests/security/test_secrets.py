@@ -204,7 +204,6 @@ async def use_sts(sdk: Sdk) -> list[str]:
     return [key["SecretAccessKey"], made["SecretAccessKey"], made["SessionToken"]]
 
 
-@pytest.mark.slow
 async def test_s27_no_secret_token_or_signature_reaches_a_log_at_any_level(
     capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:

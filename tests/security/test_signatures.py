@@ -3,8 +3,6 @@
 from collections.abc import AsyncIterator
 from urllib.parse import urlencode
 
-import pytest
-
 from api.iam.protocol.responses import VERSIONS
 from api.s3.protocol.operation import COMMON_HEADERS, Operation
 from api.s3.protocol.operations import BY_NAME, OPERATIONS
@@ -65,7 +63,6 @@ async def in_every_way(client: Client, operation: Operation) -> AsyncIterator[tu
         yield "unsigned trailer", unsigned
 
 
-@pytest.mark.slow
 async def test_s07_a_wrong_secret_is_refused_on_every_operation_however_it_is_signed() -> None:
     """Also where nobody needs a signature, for users, the operator and temporary credentials."""
     async with two_users() as on:

@@ -245,6 +245,7 @@ async def test_unrelated_changes_cost_no_second_commit_and_empty_no_cache() -> N
     assert meta.queries == [GetSpace()] * len(UNRELATED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("later", [0, CHANGES_MAX])
 async def test_a_revoked_right_counts_at_once_however_many_changes_follow(level: int, later: int) -> None:

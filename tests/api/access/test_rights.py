@@ -74,6 +74,7 @@ PLACES = st.lists(st.from_regex(r"[a-z]{3}(/[ -~ü\n]{0,9})?", fullmatch=True), 
 GRANTS = st.builds(Grant, PLACES, st.lists(st.sampled_from(RIGHTS), min_size=1).map(tuple))
 
 
+@pytest.mark.slow
 @given(st.lists(GRANTS, min_size=1, max_size=3))
 def test_the_rights_in_a_policy_are_recognized(grants: list[Grant]) -> None:
     granted = rights_of(*grants)

@@ -83,7 +83,6 @@ def history(s3, bucket, own_key=None):
     return found
 
 
-@pytest.mark.slow
 async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, monkeypatch):
     monkeypatch.setattr(version_writer, "RENEWALS_FULL", 10**9)
     (key_file := tmp_path / "key").write_bytes(bytes(32))
@@ -123,7 +122,6 @@ async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, 
     assert files_in(tmp_path / "out") == bodies
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_versioned", [pytest.param(False, marks=pytest.mark.exhaustive), True])
 async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(tmp_path, is_versioned):
     async with with_s3(tmp_path) as (site, s3):
@@ -146,7 +144,6 @@ async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(t
         await site.assert_readable("newer")
 
 
-@pytest.mark.slow
 async def test_no_former_version_goes_above_a_later_one_even_if_the_current_one_fails(tmp_path):
     async with with_s3(tmp_path) as (site, s3):
         await site.commit(SetVersioning("default", "enabled"))
@@ -236,7 +233,6 @@ async def test_no_key_writes_outside_the_folder_and_no_damaged_file_gets_its_nam
         assert (await get(site, "default/file", out))["newer"] == 1
 
 
-@pytest.mark.slow
 def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
     for name in ("full-backup-1", "full-backup-of-cluster-4"):
         with tarfile.open(STORED / f"{name}.tar.xz") as archive:

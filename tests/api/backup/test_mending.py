@@ -102,7 +102,6 @@ async def test_runs_at_any_interval_read_each_pack_once_within_a_month(tmp_path,
             read.clear()
 
 
-@pytest.mark.slow
 async def test_a_verdict_lasts_until_the_chunk_is_sent_again(tmp_path, monkeypatch):
     monkeypatch.setattr(mending.Mending, "_is_due", lambda self, name: name in self.suspects)
     async with running_site(tmp_path) as site:

@@ -89,7 +89,6 @@ async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_
         await site.assert_readable("saved")
 
 
-@pytest.mark.slow
 async def test_damage_is_named_before_anything_is_created_and_a_later_run_repairs_it(tmp_path):
     async with running_site(tmp_path / "backup") as site:
         await site.put("a")
@@ -192,7 +191,6 @@ async def test_a_run_and_its_removal_that_end_at_any_change_leave_whole_runs_and
         assert last > 12
 
 
-@pytest.mark.slow
 async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_runs(tmp_path, monkeypatch):
     async with running_site(tmp_path) as other, served(other.cluster) as access:
         monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
@@ -222,7 +220,6 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
             assert not any(secret in file for file in files)
 
 
-@pytest.mark.slow
 async def test_a_run_contains_the_schedule_that_it_sets_and_a_failed_run_sets_none(tmp_path, monkeypatch):
     def fail(*_):
         raise Refused("BadDestination", "it is gone")

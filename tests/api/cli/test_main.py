@@ -15,6 +15,7 @@ from tests.api.cli.listed import listed_commands
 FIRST_WEEK = "up server status bucket ls cp rm sync share user backup down"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "option"),
     [

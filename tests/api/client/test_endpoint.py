@@ -68,6 +68,7 @@ def test_keys_in_the_environment_are_not_sent_to_a_local_cluster(
     assert found.access_key != "AK"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("url", "is_own"),
     [

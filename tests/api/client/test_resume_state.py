@@ -99,6 +99,7 @@ def test_an_invalid_state_is_ignored(folder: Path, raw: bytes) -> None:
         assert kept.read() is None
 
 
+@pytest.mark.slow
 def test_another_process_is_refused_while_the_state_is_open() -> None:
     program = (
         "from pathlib import Path\n"

@@ -13,6 +13,7 @@ from tests.api.kms.policies import OF_ROOT
 from tests.api.whole_cluster import refused, running_cluster
 
 
+@pytest.mark.slow
 async def test_encrypted_objects_are_compressed_only_by_a_second_choice_and_the_saving_is_shown():
     async with running_cluster() as cluster:
         site = Compressing(cluster)

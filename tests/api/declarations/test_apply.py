@@ -51,6 +51,7 @@ async def put_status(site, secret):
     return (await site.cluster.call("PUT", "/buckets/photos/objects/a", b"a", key=key)).status
 
 
+@pytest.mark.slow
 async def test_a_plan_has_the_changes_that_apply_makes_and_makes_none(tmp_path):
     async with running_site(tmp_path) as site:
         before = await site.export()
@@ -69,6 +70,7 @@ async def test_a_plan_has_the_changes_that_apply_makes_and_makes_none(tmp_path):
         assert await put_status(site, "second-secret") == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--plan",)])
 async def test_every_mistake_is_named_before_anything_is_changed(tmp_path, options):
     async with running_site(tmp_path) as site:
@@ -80,6 +82,7 @@ async def test_every_mistake_is_named_before_anything_is_changed(tmp_path, optio
         assert await site.export() == before
 
 
+@pytest.mark.slow
 async def test_empty_values_remove_settings_but_no_data(tmp_path):
     values = {
         "quota": ('"1G"', '"none"'),
@@ -222,6 +225,7 @@ async def test_refusals_name_the_valid_rights_and_the_needed_key(tmp_path):
 OPEN = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::default/a*"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("present", "mode", "remedy"),
     [

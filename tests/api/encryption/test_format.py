@@ -51,6 +51,7 @@ def test_the_reader_is_independent():
     assert not re.search(r"^\s*(from|import) (api|chunkd|cluster|metaraft|tests)\b", source, re.M)
 
 
+@pytest.mark.slow
 async def test_the_reader_decrypts_objects_from_the_disks():
     data = Random(1).randbytes(200_000)
     async with running_store(members=1) as store:

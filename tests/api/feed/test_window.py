@@ -69,6 +69,7 @@ def test_a_skipped_change_frees_its_key_at_once():
     assert (window.cursor, window.failing) == (b.revision, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.sample(every=5)
 @pytest.mark.parametrize("seed", range(20))
 def test_random_histories_keep_the_order_and_an_exact_cursor(seed):

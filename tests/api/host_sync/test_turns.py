@@ -60,6 +60,7 @@ async def a_minute():
     await trio.sleep(60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delays_s", [(0, 0, 0), (0, 4, 8), (8, 4, 0), (0.3, 0.1, 0.2), (0, 0)])
 async def test_each_process_waits_until_the_one_before_serves(changed, autojump_clock, delays_s):
     async with changed(delays_s) as (phases, _, left):

@@ -121,6 +121,7 @@ async def test_a_step_that_ends_after_its_file_is_stored_is_repeated_without_a_d
         assert sum(key.endswith(".csv.gz") for key in await site.contents("/buckets/reports")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "deny",
     [

@@ -19,6 +19,7 @@ SENT_BY_MC = bytes.fromhex(
 )
 
 
+@pytest.mark.slow
 def test_a_body_of_mc_opens_only_with_its_secret():
     assert decrypt("rootsecret", SENT_BY_MC) == b'{"secretKey":"bobsecret1","status":"enabled"}'
     for body in (SENT_BY_MC, b"", b"\xff" * 100):
@@ -33,6 +34,7 @@ async def test_no_key_is_derived_while_the_memory_limit_has_no_room(monkeypatch,
         await Cipher(BufferPool(Limits(), wait_s=5)).decrypt("rootsecret", SENT_BY_MC)
 
 
+@pytest.mark.slow
 def test_a_body_that_ends_after_a_whole_piece_is_refused():
     body = encrypt("secret", bytes(32768))
     assert decrypt("secret", body) == bytes(32768)

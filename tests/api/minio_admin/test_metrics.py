@@ -45,6 +45,7 @@ async def test_a_scrape_needs_a_valid_token_of_a_key_with_the_right(like_minio):
         assert b"minio_cluster" not in (await cluster.call("GET", "/minio/v2/metrics/cluster", key=None)).body
 
 
+@pytest.mark.slow
 async def test_public_metrics_show_usage_and_lost_drives(monkeypatch):
     monkeypatch.setattr(scrapes, "CACHE_S", 0)
     async with running_cluster(metrics=MetricsConfig(public=True)) as cluster:

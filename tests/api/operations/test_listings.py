@@ -61,6 +61,7 @@ def sparse(*keys: str) -> MemoryDialect:
 LISTINGS = ("list-type=2", "list-type=2&max-keys=1", "list-type=2&delimiter=/", "max-keys=1", "versions")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listing", LISTINGS)
 @pytest.mark.parametrize(("old", "new"), [("a", "z"), ("z", "a")])
 async def test_a_page_of_several_queries_has_all_of_a_rename_or_nothing(listing: str, old: str, new: str) -> None:

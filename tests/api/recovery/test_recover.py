@@ -112,6 +112,7 @@ def move_into_a_pack(layout):
     layout.pack(pack, ".log").write_bytes(b"".join(encode_mark(pack, mark) for mark in marks if mark.fate))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_packed", [False, True])
 def test_the_report_names_what_cannot_come_back_before_anything_changes(tmp_path, is_packed):
     remains(tmp_path)
@@ -153,6 +154,7 @@ def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
     assert later.startswith("1 file on the disks belongs to no object")
 
 
+@pytest.mark.slow
 def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
     old, keys = remains(tmp_path), key_files(tmp_path)
     assert "disk remove chunk-3" in recover(tmp_path, typed="y\n").stdout
@@ -160,6 +162,7 @@ def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
     assert not any(b"hidden" in content for content in files(tmp_path / "c" / "meta-1").values())
 
 
+@pytest.mark.slow
 def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incomplete(tmp_path, monkeypatch):
     prepare(third := tmp_path / "d3", remains(tmp_path).cluster_id, disk_id(3).hex())
     for key in HOLDERS:
@@ -169,6 +172,7 @@ def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incom
     assert f"{third} has gone" in recover(tmp_path, "--disk", third, code=8).stderr
 
 
+@pytest.mark.slow
 def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path):
     remains(tmp_path, members=2)
     assert "trilith up" in recover(tmp_path, "--yes", code=1).stderr
@@ -176,6 +180,7 @@ def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path
     assert "OtherCluster" in recover(tmp_path, "--yes", "--force", "--disk", tmp_path / "other", code=1).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["row", "gone"])
 def test_damaged_members_do_not_look_intact_and_a_whole_journal_brings_all_back(tmp_path, damage):
     remains(tmp_path, members=2)
@@ -245,6 +250,7 @@ def killed_at(rename, function):
     return code == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "step", [pytest.param(9, marks=pytest.mark.slow), pytest.param(1, marks=pytest.mark.exhaustive)]
 )

@@ -26,7 +26,6 @@ async def test_the_wait_fails_without_a_rule_and_while_a_version_is_left_out():
         assert "up to date" in await near.wait()
 
 
-@pytest.mark.slow
 async def test_the_wait_judges_by_a_new_attempt_and_an_idle_target_is_checked(monkeypatch):
     monkeypatch.setattr(link, "RETRY_S_MAX", 10**6)
     async with two_sites() as (near, far):
@@ -161,7 +160,6 @@ async def test_level_3_refuses_a_search_that_would_send_the_markers_of_lifecycle
 
 
 @pytest.mark.parametrize("level", [3, 4])
-@pytest.mark.slow
 async def test_many_keys_at_once_are_each_recorded_with_or_without_batches(level):
     async with site() as far, site(level=level) as near:
         await near.add_target(far)

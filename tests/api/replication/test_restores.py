@@ -75,7 +75,6 @@ async def test_each_change_of_a_version_from_before_a_restore_arrives(restore_so
 
 
 @BOTH
-@pytest.mark.slow
 async def test_a_restored_cluster_destroys_newer_replicas_only_when_it_is_asked_to(restore_source, foreign):
     async with two_sites(foreign=foreign, bucket="flat") as (near, far):
 
@@ -203,7 +202,6 @@ async def test_the_runbook_refills_a_first_site_that_has_lost_its_data(existing)
         assert await first.history() == await second.history()
 
 
-@pytest.mark.slow
 async def test_the_commands_name_the_pause_instead_of_waiting(restore_source):
     async with two_sites() as (near, _):
         await near.replicate()

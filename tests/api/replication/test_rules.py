@@ -76,6 +76,7 @@ def test_wrong_rules_get_the_errors_of_s3(rules, error, words):
     assert raised.value.code == error
 
 
+@pytest.mark.slow
 async def test_an_account_names_only_targets_that_are_open_to_it_and_needs_versioning():
     async with site() as near:
         await add_ann_and_bob(near.cluster)

@@ -1,5 +1,7 @@
 """Headers in the query of a presigned URL, and headers without a value."""
 
+import pytest
+
 from api.s3.protocol.operations import BY_NAME
 from tests.api.s3.local_dialect import md5, sha256
 from tests.api.s3.permissions.users import allow, root_of, user
@@ -23,6 +25,7 @@ HEADERS = [
 ]
 
 
+@pytest.mark.slow
 async def test_a_header_in_the_query_of_a_presigned_url_has_the_effect_of_the_header() -> None:
     async with running_cluster(chunkds=0) as cluster:
         denial = allow("PutObject", "default/*", "Deny", StringEquals={"s3:x-amz-website-redirect-location": "/denied"})

@@ -34,6 +34,7 @@ TAKEN = {
 }
 
 
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("name", TAKEN)
 async def test_what_a_client_may_send_is_answered_in_http_1_1_and_the_connection_goes_on(name: str, by: Server) -> None:

@@ -150,6 +150,7 @@ async def test_the_lease_is_acquired_as_soon_as_there_is_a_quorum(autojump_clock
     assert [epoch for epoch, _, _ in worker.spans] == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy", ["", "b", "abc"])
 async def test_the_busy_stewards_get_one_rate_together_and_each_renews_with_one_command(busy, autojump_clock):
     meta, sent = Clocked(), []

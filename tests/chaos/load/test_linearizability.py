@@ -2,6 +2,7 @@
 
 import itertools
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -94,6 +95,7 @@ def histories(draw: st.DrawFn) -> list[Operation]:
     return found
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(800))
 @given(histories())
 def test_verdict_equals_brute_force(history: list[Operation]) -> None:

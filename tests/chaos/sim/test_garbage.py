@@ -14,7 +14,6 @@ from cluster.limits import Timings
 DAY_S = 86_400
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scenario", scenarios.SCENARIOS)
 def test_a_scenario_violates_nothing(scenario):
     assert scenarios.simulate(0, scenario=scenario).broken == ""

@@ -136,7 +136,6 @@ def test_packs_behave_like_a_dictionary(tmp_path, seed):
     Run(tmp_path, seed, states=0).run(150)
 
 
-@pytest.mark.slow
 def test_a_crash_after_any_call_loses_nothing(tmp_path):
     Run(tmp_path, 1, states=1).run(80)
 

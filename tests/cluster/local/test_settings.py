@@ -37,6 +37,7 @@ def comments(text):
     return sorted(re.findall(r"# \d+", text))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_every_form_takes_every_change_and_keeps_its_comments(form):
     text = TOP + FORMS[form] + MEMBER

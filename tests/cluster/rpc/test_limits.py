@@ -75,6 +75,7 @@ async def test_over_the_bound_of_calls_in_flight_the_server_refuses_at_once() ->
             pair.server_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_large_responses_wait_for_their_reader_and_all_arrive() -> None:
     limits = Limits(rpc_send_queue_bytes_max=2 * MIB)
     async with running(RecordingService().service, limits=limits) as pair:
@@ -236,6 +237,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 def test_dialling_with_too_many_open_files_is_unavailable() -> None:
     done = subprocess.run([sys.executable, "-P", "-c", OUT_OF_FILES], check=True, stdout=subprocess.PIPE)
     assert done.stdout == b"NotConnected"

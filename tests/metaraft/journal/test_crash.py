@@ -35,6 +35,7 @@ def test_a_power_cut_at_any_call_and_any_byte_loses_nothing_synced() -> None:
             assert any(same(found, state) for state in wanted)
 
 
+@pytest.mark.slow
 def test_a_kill_at_any_call_loses_nothing_synced_and_a_later_power_cut_nothing_recovered() -> None:
     twin = JournalModel()
     for disk, synced in moments(lambda: history(twin), twin.disk, lambda: twin.synced):
@@ -103,6 +104,7 @@ def test_a_restarted_log_keeps_term_and_vote_and_can_drop_the_older_segments() -
         journal.truncate_from(1000)
 
 
+@pytest.mark.slow
 def test_a_crash_during_create_leaves_no_journal_or_a_new_one() -> None:
     made = MemoryDisk()
     for disk, _ in moments(lambda: create(made), made):

@@ -110,6 +110,7 @@ def some_member(config: Config) -> tuple[MemberConfig, Path]:
     return node, folder
 
 
+@pytest.mark.slow
 async def test_a_successor_whose_disk_is_lost_before_it_votes_is_replaced_by_another() -> None:
     async with site() as cluster:
         with pytest.raises(Interrupted):
@@ -126,6 +127,7 @@ async def test_a_successor_whose_disk_is_lost_before_it_votes_is_replaced_by_ano
         assert not note_file(cluster.members.config, cluster.node).exists()
 
 
+@pytest.mark.slow
 async def test_a_successor_created_while_the_old_process_was_waited_for_is_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

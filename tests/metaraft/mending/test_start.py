@@ -41,6 +41,7 @@ def newest_segment(history, member="meta-1"):
     return max(history.root.glob(f"{member}/journal/*.segment"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rounds", [1, pytest.param(3, marks=pytest.mark.long), pytest.param(20, marks=pytest.mark.soak)]
 )
@@ -69,6 +70,7 @@ def test_a_damaged_mirror_is_noticed_before_it_is_needed():
         assert read_notes(history.mirror.path).damage
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 3])
 def test_a_start_after_a_crash_neither_mends_nor_reads_a_large_database(members, monkeypatch):
     with history_of(members) as history:
@@ -108,6 +110,7 @@ def test_a_mirror_of_another_history_continues_nothing():
         assert started(history.root) == ({history.hashes[history.index]}, None)
 
 
+@pytest.mark.slow
 async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing():
     with history_of(3) as history:
         image, place = history.files(), (history.index, history.term)
@@ -122,6 +125,7 @@ async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing(
         assert started(history.root) == ({history.hashes[history.index]}, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mirror", ["damaged", "old"])
 def test_without_a_whole_and_current_copy_nothing_is_changed(mirror):
     with history_of() as history:
@@ -145,6 +149,7 @@ def test_an_empty_folder_is_not_filled():
         assert not any(folder.iterdir())
 
 
+@pytest.mark.slow
 def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_path):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -157,6 +162,7 @@ def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_
             started(history.root)
 
 
+@pytest.mark.slow
 def test_an_interrupted_mending_is_completed(monkeypatch):
     def interrupt(_folder):
         if not next(left):
@@ -183,6 +189,7 @@ def test_damage_that_keeps_returning_ends_the_restarts():
         assert not request_mending(history.root / "meta-1", "a bad row")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 3])
 @pytest.mark.parametrize(
     "copies", [3, pytest.param(8, marks=pytest.mark.long), pytest.param(100, marks=pytest.mark.soak)]
@@ -210,6 +217,7 @@ def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, c
             assert found in [history.hashes[index] for index in range(began, history.index + 1)], seed
 
 
+@pytest.mark.slow
 def test_snapshots_of_three_drives_from_different_times_give_all_members_the_newest_state():
     with history_of(3) as history:
         early = history.files()
@@ -219,6 +227,7 @@ def test_snapshots_of_three_drives_from_different_times_give_all_members_the_new
         assert started(history.root)[0] == {history.hashes[history.index]}
 
 
+@pytest.mark.slow
 def test_no_journal_is_made_again_while_another_member_runs():
     with history_of(3) as history, mended_files(history.config, history.config.member[1]):
         shutil.copytree(folder := history.root / "meta-1", copy := history.root / "copy")

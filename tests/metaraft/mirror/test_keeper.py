@@ -134,6 +134,7 @@ async def test_a_stop_right_after_the_start_leaves_a_mirror():
         assert [one.stopped_cleanly() for one in find_mirrors(host.disk(1))] == [True]
 
 
+@pytest.mark.slow
 async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
     async with host_with(1) as host:
         mirror = await host.mirrored()
@@ -156,6 +157,7 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
         await host.mirrored(instead_of=mirror.folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["base", "entries"])
 async def test_the_scrub_has_a_damaged_mirror_replaced(name):
     async with host_with(1) as host:
@@ -176,6 +178,7 @@ async def test_a_child_process_verifies(monkeypatch):
             await host.member.mirror.scrub()
 
 
+@pytest.mark.slow
 async def test_a_cut_of_the_log_needs_no_new_base_but_entries_that_outgrow_it_do(monkeypatch):
     async with host_with(1, limits=SHORT_LOG) as host:
         mirror = await host.mirrored()
@@ -216,6 +219,7 @@ async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
         assert await host.mirrored() == mirror
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["copy_database", "verify_in_child", "Writer.succeed"])
 async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, monkeypatch):
     reached = trio.Event()
@@ -238,6 +242,7 @@ async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, mon
         assert await host.mirrored() == mirror
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["fails", "fills", "is drained", "leaves", "is adopted"])
 async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
     async with host_with(1) as host:
@@ -274,6 +279,7 @@ async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(dri
         assert await host.mirrored() == mirror
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["base", "entries"])
 async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, drives, monkeypatch):
     monkeypatch.setattr(drive, "HANG_S", 3600.0)
@@ -350,6 +356,7 @@ async def test_a_mirror_on_the_own_drive_makes_room_for_its_successor_and_moves_
         await until(lambda: not mirror_folders(host.disk(1)))
 
 
+@pytest.mark.slow
 async def test_members_share_a_drive_until_there_are_more():
     async def disks():
         return sorted(one.mirror.disk for one in await host.client.status() if one.mirror)
@@ -417,6 +424,7 @@ async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(t
         assert replayed(mirror) == rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_mirror", [True, False])
 async def test_a_member_that_ends_while_it_notes_a_late_drive_does_not_seem_set_back(has_mirror, monkeypatch):
     async with host_with(1) as host:

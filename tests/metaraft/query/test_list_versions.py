@@ -95,6 +95,7 @@ def merged(found: VersionsFound) -> list[Listed | str]:
     return sorted(every, key=lambda one: (one.encode(), 0) if isinstance(one, str) else (one[0].encode(), -one[1]))
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(300))
 @given(
     history=histories(),

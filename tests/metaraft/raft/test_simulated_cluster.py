@@ -28,7 +28,6 @@ SEEDS = 12
 
 @pytest.mark.sample("3")
 @pytest.mark.parametrize("size", [1, 3, 5])
-@pytest.mark.slow
 def test_invariants_hold_under_faults(size: int) -> None:
     answered = 0
     for seed in range(SEEDS):

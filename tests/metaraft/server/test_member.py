@@ -229,7 +229,6 @@ def fill(member, patch):
     patch.setattr(member.store, "_room_end", member.store.facts().used_bytes + member.store.preallocated.piece // 5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leads", [True, False])
 async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up(leads, monkeypatch):
     monkeypatch.setattr("metaraft.snapshot.log_retention.KEEP_S", 3)
@@ -472,7 +471,6 @@ async def add_setting(client, name, size):
     return True
 
 
-@pytest.mark.slow
 async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
     limits = msgspec.structs.replace(SMALL, map_bytes=3 << 20)
     async with running_members(members=1, limits=limits) as (members, client):
@@ -489,7 +487,6 @@ async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
         await client.commit(new_bucket("a"), deadline=soon())
 
 
-@pytest.mark.slow
 async def test_a_member_whose_map_is_full_says_so_and_catches_up_with_a_larger_one():
     with cluster_folder() as config:
         async with members_of(config) as (members, client):

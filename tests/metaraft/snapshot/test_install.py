@@ -116,6 +116,7 @@ def test_repeatedly_interrupted_starts_lead_to_the_same_state() -> None:
     assert calls > 10
 
 
+@pytest.mark.slow
 def test_an_interrupted_marker_is_complete_or_missing() -> None:
     twin = lagging()
     put(twin.disk, next_file(MEMBER), NEW)

@@ -202,7 +202,6 @@ def test_a_snapshot_that_does_not_match_its_description_is_refused(tmp_path: Pat
     assert isinstance(caught.value, Refused if "cluster_id" in wrong else Corrupt)
 
 
-@pytest.mark.slow
 def test_several_processes_check_each_row_once(tmp_path, monkeypatch):
     store, _ = filled(tmp_path / "store", 50)
     snapshot, sum_of, own_parts = create(store, file := tmp_path / "copy"), row_sums._sum_of, []

@@ -87,6 +87,7 @@ def violations(seed):
     return found | ({"leaked"} if meta.ask(ListChunks()).garbage_bytes else set())
 
 
+@pytest.mark.slow
 def test_no_chunk_of_a_running_backup_is_collected_and_all_are_afterwards(monkeypatch):
     assert [violations(seed) for seed in range(5)] == [set()] * 5
     monkeypatch.setattr(chunks, "held_since", lambda *_: REVISION_MAX)

@@ -108,6 +108,7 @@ def change(meta, draw):
             meta.do(DeleteObject("b", key))
 
 
+@pytest.mark.slow
 @pytest.mark.sample(every=7)
 @pytest.mark.parametrize("versioning", ["off", "enabled", "suspended"])
 @pytest.mark.parametrize("seed", range(6))
@@ -336,6 +337,7 @@ def test_a_refused_start_leaves_neither_a_bucket_nor_a_snapshot(meta, start, cod
     assert meta.code(start) == code
 
 
+@pytest.mark.slow
 def test_jobs_and_their_pages_are_limited(meta):
     running = [meta.do(renaming(f"a{number}/", f"z{number}/")).job for number in range(RUNNING_PER_BUCKET_MAX)]
     assert meta.code(renaming("x", "y")) == "TooManyJobs"

@@ -113,6 +113,7 @@ def random_command(metadata, draw):
     return draw.choice(commands)
 
 
+@pytest.mark.slow
 @pytest.mark.sample(every=6)
 @pytest.mark.parametrize("seed", range(6))
 def test_no_command_goes_over_and_a_member_that_flushes_late_decides_the_same(seed):

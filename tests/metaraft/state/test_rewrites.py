@@ -196,6 +196,7 @@ def test_late_commands_of_other_attempts_are_never_mixed_into_a_draft(metadata):
     assert referenced(metadata) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "left"), [(DeleteObject("b", "k"), 0), (put("k"), 0), (SetScheme("b", COPIES), 2)])
 def test_a_draft_ends_with_its_version_or_its_goal(metadata, command, left):
     put_large(metadata, "k", [ref("x"), ref("y")])
@@ -245,6 +246,7 @@ def test_failures_are_counted_until_their_versions_leave_the_queue(metadata):
     assert compare(metadata.rows).rewrites == ["the sum `left` over the rewrites of bucket 1 is off by +2"]
 
 
+@pytest.mark.slow
 def test_the_swap_of_many_parts_writes_a_few_rows(metadata):
     parts = {number: [ref(number)] for number in range(1, 201)}
     made(metadata, upload_parts(metadata, "k", parts))

@@ -72,6 +72,7 @@ def test_a_transaction_does_what_its_operations_do_in_turn(versioning):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("versioning", ["off", "enabled", "suspended"])
 @pytest.mark.parametrize("place", range(9))
 def test_a_refused_transaction_leaves_no_trace_among_unflushed_commands(versioning, place):

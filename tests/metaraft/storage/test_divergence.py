@@ -129,6 +129,7 @@ def test_only_the_newest_points_are_kept_up_to_a_limit() -> None:
     assert leader.decide(WAIT_S) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_points_are_the_same_however_the_log_is_sliced(tmp_path: Path, seed: int) -> None:
     entries = list(itertools.islice(run(seed), 80))

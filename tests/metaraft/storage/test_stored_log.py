@@ -16,7 +16,6 @@ LEVELS = {"owners-1": 1} | {f"cluster-{number}": release.level for number, relea
 
 
 @pytest.mark.parametrize("name", LEVELS)
-@pytest.mark.slow
 def test_the_database_of_an_older_program_opens_with_the_same_set_hash(name: str, tmp_path: Path) -> None:
     unpack(name, tmp_path)
     state = set_hashes.of_database(tmp_path)
@@ -25,7 +24,6 @@ def test_the_database_of_an_older_program_opens_with_the_same_set_hash(name: str
 
 
 @pytest.mark.parametrize("name", LEVELS)
-@pytest.mark.slow
 def test_a_member_that_applies_an_older_programs_log_has_the_same_rows(name: str, tmp_path: Path) -> None:
     unpack(name, tmp_path)
     recorded = RECORDED[name]

@@ -92,6 +92,7 @@ TABLE = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("operator", "negated"), NEGATIONS)
 @pytest.mark.parametrize(("found", "expected"), TABLE)
 def test_the_truth_table_of_negation_and_sets(operator: str, negated: str, found: object, expected: tuple) -> None:

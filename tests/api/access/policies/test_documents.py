@@ -69,6 +69,7 @@ def test_an_element_given_twice_is_refused_wherever_it_is() -> None:
             parse(twice, "bucket", "photos")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -251,6 +252,7 @@ JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from([*SHARE, "Sid", "NotAction", "NotResource", "Condition"]), JSON)
 def test_whatever_an_element_has_is_a_policy_or_refused(element: str, value: object) -> None:
     document = json.dumps({"Statement": {**SHARE, element: value}})

@@ -51,6 +51,7 @@ def allowed(caller, bucket=None):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "covered"),
     [
@@ -86,6 +87,7 @@ def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
     assert REQUESTS.keys() - allowed(denying) == {*covered.split()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["Get", "Put"])
 @pytest.mark.parametrize(
     ("element", "resource", "allows", "denies"),

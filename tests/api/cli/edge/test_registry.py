@@ -20,6 +20,7 @@ from tests.api.refusals import refusal
 from tests.api.whole_cluster import make_config
 
 
+@pytest.mark.slow
 async def test_a_token_works_until_its_edge_is_removed():
     async with running_site(steward=False) as site:
         meta, deadline = site.cluster.apps.meta, trio.current_time() + 120

@@ -118,6 +118,7 @@ def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bo
         return True
 
 
+@pytest.mark.slow
 async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)

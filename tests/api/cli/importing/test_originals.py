@@ -52,7 +52,6 @@ def assert_equal(old, new, report):
     assert list(content(new, "box")) == list(content(old, "box"))
 
 
-@pytest.mark.slow
 @with_two_clusters
 def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_an_event(old, new, run, monkeypatch):
     def call(client, method, path, *, plain=S3Client.call, **options):

@@ -3,9 +3,12 @@
 import json
 import shlex
 
+import pytest
+
 from tests.api.cli.jobs.running import with_steward
 
 
+@pytest.mark.slow
 async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypatch):
     async with with_steward(monkeypatch, level=3) as (trilith, site):
         await site.put("my%20a/changed", "my%20a/deleted", "my%20a/equal", "other")
@@ -57,6 +60,7 @@ async def test_a_clone_is_listed_followed_and_cancelled(monkeypatch):
         assert (await site.done("GET", "/snapshots"))["snapshots"] == []
 
 
+@pytest.mark.slow
 async def test_objects_and_folders_are_moved(monkeypatch):
     async with with_steward(monkeypatch) as (trilith, site):
         await site.put("a/1", "a/2", "a/3", "ab", "cat")

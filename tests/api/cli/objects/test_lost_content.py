@@ -76,7 +76,6 @@ def _slow_disks(monkeypatch):
     monkeypatch.setattr(readability, "_BEGIN_SHARE", -1)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_slow_disks")
 async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
     async with with_steward(monkeypatch) as (trilith, site):
@@ -99,7 +98,6 @@ async def test_no_job_replaces_a_readable_object_by_a_lost_one(monkeypatch):
         assert [(await cluster.get(f"/objects/{key}")).body for key in ("a", "c", "to/x")] == [NEW, b"then", NEW]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("_slow_disks")
 @pytest.mark.parametrize("versioned", [False, True])
 async def test_an_import_copies_again_what_is_lost(versioned):

@@ -113,6 +113,7 @@ def test_all_fragments_of_zeros_differ_also_between_schemes():
     assert len(set(ids)) == len(ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", SCHEMES[:4], ids=str)
 def test_any_k_fragments_yield_all_others(scheme):
     chunk = blake3(b"chunk").digest(scheme.k * BLOCK_BYTES - 9)

@@ -15,6 +15,7 @@ def layout(zones):
     return [Disk(bytes([number]), f"n{number}", zone, 100) for number, zone in enumerate(zones)]
 
 
+@pytest.mark.slow
 def test_every_carried_scheme_is_durable_at_home_and_can_be_written_without_any_zone():
     draw = Random(1)
     for _ in range(40):

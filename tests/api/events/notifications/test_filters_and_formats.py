@@ -51,6 +51,7 @@ def test_the_format_decides_what_a_type_of_both_stores_selects(event, kind, form
     ] == formats
 
 
+@pytest.mark.slow
 async def test_a_receiver_for_minio_that_starts_after_its_rules_gets_minios_messages():
     async with running_site(steward=False) as site:
         client = Client(site.cluster, site.access.access_key, site.access.secret_key)

@@ -64,7 +64,6 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
 
 
 @pytest.mark.parametrize(("chunkds", "code"), [(3, 8), (4, 0)])
-@pytest.mark.slow
 async def test_a_replica_may_be_on_its_way_while_a_disk_is_down_unless_no_disk_is_left_for_it(
     chunkds: int, code: int
 ) -> None:
@@ -89,7 +88,6 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
 
 
 @pytest.mark.parametrize("level", [2, 3])
-@pytest.mark.slow
 async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
     level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

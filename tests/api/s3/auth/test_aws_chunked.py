@@ -76,6 +76,7 @@ def refused(form: Chunked, body: bytes, size: int = len(WHOLE), announced: Seque
     return code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [1 << 20, 65536, 1000, 1])
 def test_documented_bodies_are_accepted(width: int) -> None:
     assert decode(SIGNED, cut(DOCUMENTED, width), 66560, key=chunk_key(SEED)) == (b"a" * 66560, {})
@@ -302,6 +303,7 @@ def test_a_signed_trailer_may_have_a_line_feed_before_the_crlf() -> None:
     assert decode(SIGNED_TRAILER, [body], announced=[CRC]) == (WHOLE, {CRC: "AAAAAA=="})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tail", "code"),
     [

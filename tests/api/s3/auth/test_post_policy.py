@@ -250,6 +250,7 @@ def test_a_policy_that_is_not_base64_is_refused(text: str) -> None:
     invalid(text)
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.floats() | st.text(),

@@ -113,6 +113,7 @@ async def test_a_refused_delete_names_the_condition_on_time_or_size(tmp_path: Pa
         assert failed(await s3.delete(target, other_time)) == "If-Match-Last-Mod-Time"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("match", ["*", '"6805f2cfc46c0f04559748bb039d69ae"', "ETAG"])
 async def test_if_match_on_a_missing_or_deleted_key_is_no_such_key(tmp_path: Path, match: str) -> None:
     async with running_dialect(tmp_path) as s3:

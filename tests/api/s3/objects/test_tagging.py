@@ -50,6 +50,7 @@ async def test_a_delete_marker_has_no_tags(tmp_path: Path) -> None:
             assert (named.status, named.code) == (405, "MethodNotAllowed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "code"),
     [

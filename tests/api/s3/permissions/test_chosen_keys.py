@@ -1,5 +1,7 @@
 """A client cannot meet a condition by a parameter or header that has no effect on what it asks for."""
 
+import pytest
+
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.permissions.users import allow, bearer, root_of, user
 from tests.api.s3.signed_client import code
@@ -15,6 +17,7 @@ async def test_a_prefix_counts_only_for_a_listing() -> None:
             assert code(await s3("GET", f"{target}prefix=team%2F")) == "AccessDenied", target
 
 
+@pytest.mark.slow
 async def test_the_headers_of_an_upload_count_neither_for_a_read_nor_for_a_delete() -> None:
     keys = {
         "s3:x-amz-acl": ("x-amz-acl", "bucket-owner-full-control", "bucket-owner-full-control"),

@@ -223,6 +223,7 @@ async def test_an_overwrite_during_a_rewrite_wins(tmp_path, command):
         assert (await b.get("key"), b.progress, rows(o)) == (b"newer", None, {})
 
 
+@pytest.mark.slow
 @pytest.mark.sample(every=2)
 @pytest.mark.parametrize("change", [ENCRYPT, RECODE], ids=["encrypt", "recode"])
 async def test_a_download_outlasts_the_rewrite_and_the_deletion_of_the_old_files(tmp_path, change):
@@ -267,6 +268,7 @@ async def test_a_lost_chunk_fails_its_version_alone(tmp_path):
         assert (b.progress.failed, b.progress.failure) == (0, "")
 
 
+@pytest.mark.slow
 async def test_a_bucket_waits_for_its_key_and_for_its_disks(tmp_path):
     async with bucket(tmp_path) as (b, o):
         await o.put("key", random_bytes(MIB))

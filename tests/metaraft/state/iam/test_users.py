@@ -63,6 +63,7 @@ def test_creation_times_are_state_time() -> None:
     assert (found.key.created_ms, found.user.created_ms) == (START_MS, START_MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "expected"),
     [

@@ -79,6 +79,7 @@ def test_one_drive_has_what_minio_showed(plain_files):
     assert_readable([plain_files.with_name("d1")], facts_in(plain_files.parent))
 
 
+@pytest.mark.slow
 @pytest.mark.sample(every=6)
 @pytest.mark.parametrize("kept", [*combinations(range(4), 2)])
 def test_any_two_of_four_drives_have_what_minio_showed(four, kept):
@@ -323,6 +324,7 @@ def test_the_configuration_becomes_variables(four):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("layout", "cases"),
     [
