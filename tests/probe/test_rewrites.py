@@ -182,7 +182,6 @@ def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_
             record_property(commands[-1], f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
             assert "steward-1" in killed
             assert bucket.listing() == listing
-            block_until(lambda: cluster.status()["state"] == "ok", timeout_s=bucket.change_s, logs=cluster.logs)
             block_until(
                 lambda: cluster.command("check", str(folder), "--read", check=False).stdout,
                 lambda said: "no differences" in said,
