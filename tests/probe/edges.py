@@ -19,9 +19,8 @@ class EdgeProcess:
         self.folder = roles.folder.with_name(name)
         self.port, self._admin_port = free_ports(2)
         self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
-        self._token = json.loads(trilith("edge", "add", name, "--json", access=roles.access(operator=True)).stdout)[
-            "token"
-        ]
+        added = trilith("edge", "add", name, "--json", access=roles.access(operator=True))
+        self._token = json.loads(added.stdout)["token"]
         self._access = replace(roles.access(), endpoint=f"http://127.0.0.1:{self.port}")
         self.http = Http(self._access)
 
