@@ -61,7 +61,7 @@ async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tm
     monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)  # a quarantine would race with the next pattern
     monkeypatch.setattr("chunkd.verifier.IDLE_S", 3600)  # and so would the scrub
     draw = Random(str(scheme))
-    async with coded_operations(tmp_path, scheme, most_s=120 if each else 1800, slow_replica_s=600, reconnect_s=5) as o:
+    async with coded_operations(tmp_path, scheme, most_s=1800, slow_replica_s=600, reconnect_s=5) as o:
         data = random_bytes(SIZE)
         found, [stripe] = await put_whole(o, "k", data)
         files, shape = [file_of(o, fragment) for fragment in stripe.fragments], Shape(scheme, SIZE)

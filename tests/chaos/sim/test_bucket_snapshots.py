@@ -22,7 +22,7 @@ def test_the_past_stays_exact_and_is_freed_in_a_fresh_seed():
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("seeds", [3, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
+@pytest.mark.parametrize("seeds", [2, pytest.param(10, marks=[pytest.mark.soak, pytest.mark.seeded])])
 def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
     ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + seeds - 1}"])

@@ -26,7 +26,7 @@ def test_the_first_copy_does_not_wait_for_more_chunks(tmp_path, monkeypatch, opt
     assert large["first_copy_s"] <= small["first_copy_s"] + 1
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.parametrize("coded", [False, True])
 def test_six_hosts_restore_a_disk_in_12_hours_and_p99_at_most_doubles(coded):
     few, six_hosts = repair_time.run(12, 2000, coded=coded), repair_time.run(72, 20_000, coded=coded)
