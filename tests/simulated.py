@@ -9,6 +9,7 @@ import inspect
 import json
 import os
 import shlex
+import sys
 import tempfile
 import zlib
 from contextlib import ExitStack, contextmanager
@@ -64,6 +65,7 @@ def pytest_pyfunc_call(pyfuncitem):
 
 def run_on_host(drive, module_name, test_name, parameters):
     module, tempfile.tempdir = import_module(module_name), str(drive.folder)
+    sys.stdout = sys.stderr  # the simulator's result goes to the standard output
     values = {"tmp_path": drive.folder, **json.loads(parameters)}
 
     def with_fixtures(function):

@@ -83,6 +83,7 @@ def test_the_cluster_key_is_replaced_on_all_hosts_by_one_command(hosts):
         return {(server.folder / "cluster.key").read_text() for server in hosts}
 
     [before] = keys()
+    hosts[1].wait_ok()
     hosts[1].run("cluster-key", "rotate")
     wait(keys, lambda found: len(found) == 1 and before not in found)
 

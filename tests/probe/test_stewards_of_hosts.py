@@ -9,7 +9,6 @@ from random import Random
 import pytest
 
 from cluster.limits import MIB
-from tests.api.replication.sites import ENABLED
 from tests.api.steward.shares import assert_divided, is_fair
 from tests.driver import wait
 from tests.probe.disaster import Operator
@@ -33,7 +32,7 @@ def second_site(site):
     far.init("--public-url", url, "--members", "1")
     far.up()
     s3(far, "PUT", "/data")
-    s3(far, "PUT", "/data?versioning=", ENABLED)
+    far.run("bucket", "set", "data", "--versioning")
     access_key, secret = far.root_key()
     login = ("--login", access_key, "--password-file", site.file("secret", secret))
     site.run("target", "add", "far", f"s3+{url}/data", *login, "--ca", far.folder / "tls/public-ca.pem")

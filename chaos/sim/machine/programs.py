@@ -31,7 +31,7 @@ MEMORY_PAGES = 2 << 20
 on_line: list[Callable[[str], None]] = []
 """These functions get each line that a program prints, in the thread that prints it."""
 
-_output_files: dict[Process, Any] = {}  # the children of these processes inherit their standard output
+_output_files: dict[Process, Any] = {}  # by default, the children of these processes print there too
 
 
 class Program:
@@ -53,14 +53,15 @@ class Program:
             self.process.group = self.pid
         self.send_signal = partial(WORLD.send_signal, self.process)
         self.terminate, self.kill = (partial(self.send_signal, one) for one in (signal.SIGTERM, signal.SIGKILL))
-        output: Any = options.get("stdout") or _output_files.get(WORLD.process)
+        inherited = _output_files.get(WORLD.process)
+        output: Any = options.get("stdout") or inherited
         if hasattr(output, "fileno"):
             output = _output_files[self.process] = io.FileIO(posix.dup(output.fileno()), "w", closefd=False)
         self._stdout = self._stderr = self._stream(output, self._captured[0])
         if options.get("stderr") is None and "--node" in WORLD.process.name:  # a role's child inherits its log
             self._stderr = cast(io.TextIOWrapper, sys.stderr)
         elif options.get("stderr") != subprocess.STDOUT:
-            self._stderr = self._stream(options.get("stderr"), self._captured[1])
+            self._stderr = self._stream(options.get("stderr") or inherited, self._captured[1])
         for fd in options.get("pass_fds", ()):
             NETWORK.ends[fd].share(self.process)
         if options.get("preexec_fn") or options.get("stdin") == subprocess.PIPE:
