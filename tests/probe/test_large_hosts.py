@@ -4,13 +4,16 @@ import json
 
 import pytest
 
-from tests.driver import join
+from tests.driver import NEEDED, join
 from tests.probe.three_hosts import content
 
-pytestmark = pytest.mark.simulated
+pytestmark = pytest.mark.probe
 
 
-def test_a_host_joins_with_60_disks_that_are_weighted_by_size_and_changes_its_api_processes(site):
+@pytest.mark.parametrize(
+    "count", [pytest.param(12, marks=pytest.mark.simulated), pytest.param(60, marks=[NEEDED, pytest.mark.soak])]
+)
+def test_a_host_joins_with_many_disks_that_are_weighted_by_size_and_changes_its_api_processes(site, count):
     def apis():
         return [each["name"] for each in one.wait_ok()["services"] if (each["role"], each["state"]) == ("api", "up")]
 
@@ -19,9 +22,9 @@ def test_a_host_joins_with_60_disks_that_are_weighted_by_size_and_changes_its_ap
     one.init("--address", one.address, "--apis=1", f"--disk={small.folder}", f"--disk={medium.folder}")
     one.up()
     with one.invitation("host", "add") as token:
-        join(token, two, options=("--apis=2", *(f"--disk={large.folder}/{number}" for number in range(60))))
+        join(token, two, options=("--apis=2", *(f"--disk={large.folder}/{number}" for number in range(count))))
     weights = sorted(disk["weight"] for disk in json.loads(one.run("disk", "list", "--json").stdout))
-    assert weights == [100, 150, *[500] * 60]
+    assert weights == [100, 150, *[500] * count]
     assert apis() == ["api-1", "api-3", "api-3-2"]
     assert two.http("PUT", "/objects/kept", content("kept")).status == 201
 
