@@ -1,4 +1,4 @@
-"""A host with many disks and several API processes."""
+"""A host with many disks and several API processes. The ports of 21 disks reach past the port for invitations."""
 
 import json
 
@@ -11,7 +11,7 @@ pytestmark = pytest.mark.probe
 
 
 @pytest.mark.parametrize(
-    "count", [pytest.param(12, marks=pytest.mark.simulated), pytest.param(60, marks=[NEEDED, pytest.mark.soak])]
+    "count", [pytest.param(21, marks=pytest.mark.simulated), pytest.param(60, marks=[NEEDED, pytest.mark.soak])]
 )
 def test_a_host_joins_with_many_disks_that_are_weighted_by_size_and_changes_its_api_processes(site, count):
     def apis():
