@@ -120,8 +120,6 @@ def _group_of(item):
     own = parts_of(item)[0]
     if own in ("simulated", "models") or (own == "soak" and "probe" not in item.keywords):
         name = item.nodeid
-    elif item.nodeid.startswith("tests/deploy/"):  # the machine's own engine has each port once
-        name = "tests/deploy"
     elif item.part == "guarantees" and item.nodeid.startswith("tests/clients/"):  # these few share their cluster
         name = "tests/clients"
     else:
