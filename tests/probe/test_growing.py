@@ -165,7 +165,7 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
     assert sorted(stewards) == addresses
     assert load(others[-1].folder / FILE_NAME).s3.public_url == "https://s3.example.com"
     url = f"https://{one.address}:9000"
-    assert f" --pinnedpubkey {key_pin(one.folder)} {url}{AUTHORITY_PATH} " in curl_line(one.inviting.said)
+    assert f" --pinnedpubkey {key_pin(one.folder / 'tls')} {url}{AUTHORITY_PATH} " in curl_line(one.inviting.said)
     authority = site.file("authority", Http(Access(url, "", ""))("GET", AUTHORITY_PATH, key=False).body)
     for server in site.servers:
         call(server.https(authority, one.root_key()), "PUT", f"/default/{server.address}", b"x")
