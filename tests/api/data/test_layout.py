@@ -70,15 +70,19 @@ def test_names_are_sorted_by_their_numbers() -> None:
     ]
 
 
+def with_free_space(words: str) -> tuple[list[Disk], list[NodeStatus]]:
+    """Each word is a disk: its zone, its file system, and its free bytes."""
+    disks, statuses = [], []
+    for number, word in enumerate(words.split()):
+        disks.append(Disk(bytes([number]), f"chunk-{number}", word[0], 100))
+        free = int(word[2:])
+        statuses.append(NodeStatus("", bytes([number]), b"", "ok", "", free, free, 0, 0, volume=Volume(word[1])))
+    return disks, statuses
+
+
 def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> None:
     def usable(words: str, copies: int = 3, reserve: int = 0) -> int | None:
-        """Each word is a disk: its zone, its file system, and its free bytes."""
-        disks, statuses = [], []
-        for number, word in enumerate(words.split()):
-            disks.append(Disk(bytes([number]), f"chunk-{number}", word[0], 100))
-            free = int(word[2:])
-            statuses.append(NodeStatus("", bytes([number]), b"", "ok", "", free, free, 0, 0, volume=Volume(word[1])))
-        return usable_bytes(disks, statuses, copies, reserve)
+        return usable_bytes(*with_free_space(words), copies, reserve)
 
     assert usable("aa90 bb90 cc90") == usable("aa900 ad900 bb900 cc90") == 90
     assert usable("aa90 bb90 cc90", reserve=10) == 80
@@ -90,13 +94,7 @@ def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> No
 
 def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> None:
     def usable(words: str) -> int | None:
-        """Each word is a disk: its zone, its file system, and its free bytes."""
-        disks, statuses = [], []
-        for number, word in enumerate(words.split()):
-            disks.append(Disk(bytes([number]), f"chunk-{number}", word[0], 100))
-            free = int(word[2:])
-            statuses.append(NodeStatus("", bytes([number]), b"", "ok", "", free, free, 0, 0, volume=Volume(word[1])))
-        return usable_coded_bytes(disks, statuses, Coded(4, 2), 0)
+        return usable_coded_bytes(*with_free_space(words), Coded(4, 2), 0)
 
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90") == usable("aa90 ab90 ag90 bc90 bd90 ce90 cf90") == 360
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90 dg90") == 420

@@ -247,7 +247,7 @@ async def test_a_forged_cursor_is_refused() -> None:
 
 async def test_requests_without_credentials_reveal_and_change_nothing() -> None:
     async with running_cluster() as cluster:
-        await cluster.put("/objects/there", SMALL)
+        etag = (await cluster.put("/objects/there", SMALL)).headers["etag"]
         wrong = [
             None,
             {"authorization": "Bearer TESTACCESS:wrong"},
@@ -275,20 +275,14 @@ async def test_requests_without_credentials_reveal_and_change_nothing() -> None:
                 assert answer.headers["www-authenticate"].startswith("Bearer")
                 assert SECRET.encode() not in answer.body
                 bodies.add(answer.body.replace(answer.headers["x-request-id"].encode(), b""))
+        for path in ("/objects/there", "/objects/missing"):
+            for headers in ({"if-match": etag}, {"if-none-match": "*"}, {"range": "bytes=0-1"}):
+                answer = await cluster.call("GET", path, headers=headers, key=None)
+                assert answer.status == 401
+                bodies.add(answer.body.replace(answer.headers["x-request-id"].encode(), b""))
         assert len(bodies) == 3  # no key, a wrong one, and an unknown scheme
         assert (await cluster.call("GET", "/objects/there", key=BASIC)).body == SMALL
         assert (await cluster.call("GET", "/buckets/new")).status == 404
-
-
-async def test_conditional_requests_without_credentials_do_not_reveal_what_exists() -> None:
-    async with running_cluster() as cluster:
-        made = await cluster.put("/objects/there", SMALL)
-        answers = set()
-        for path in ("/objects/there", "/objects/missing"):
-            for headers in ({}, {"if-match": made.headers["etag"]}, {"if-none-match": "*"}, {"range": "bytes=0-1"}):
-                answer = await cluster.call("GET", path, headers=headers, key=None)
-                answers.add((answer.status, answer.body.replace(answer.headers["x-request-id"].encode(), b"")))
-        assert len(answers) == 1
 
 
 BAD_INPUT: list[tuple[str, str, bytes | list[bytes] | None, dict[str, str], int, str]] = [
@@ -308,6 +302,7 @@ BAD_INPUT: list[tuple[str, str, bytes | list[bytes] | None, dict[str, str], int,
     ("PUT", "/objects/a?acl", SMALL, {}, 400, "InvalidArgument"),
     ("PUT", "/objects/a", bytes(2000), {}, 413, "EntityTooLarge"),
     ("PUT", "/objects/a", [bytes(600)] * 3, {}, 413, "EntityTooLarge"),
+    ("PUT", "/objects/a", [bytes(100)], {"content-length": "200"}, 400, "IncompleteBody"),
     ("GET", "/objects/a?version=1", None, {}, 400, "InvalidArgument"),
     ("GET", "/objects?limit=0", None, {}, 400, "InvalidArgument"),
     ("GET", "/objects?limit=1001", None, {}, 400, "InvalidArgument"),
@@ -412,13 +407,6 @@ async def test_with_one_daemon_down_everything_works_and_with_two_writes_are_ref
         assert (await cluster.call("GET", "/minio/health/cluster/read", key=None)).status == 200
         assert (await cluster.get("/objects/a")).body == LARGE
         refused(await cluster.get("/objects/c"), 404, "NoSuchKey")
-
-
-async def test_an_incomplete_body_leaves_nothing_visible() -> None:
-    async with running_cluster() as cluster:
-        answer = await cluster.call("PUT", "/objects/a", [LARGE[:100]], {"content-length": "200"})
-        refused(answer, 400, "IncompleteBody")
-        refused(await cluster.get("/objects/a"), 404, "NoSuchKey")
 
 
 @pytest.mark.exhaustive

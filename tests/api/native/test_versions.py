@@ -83,7 +83,9 @@ async def test_every_version_is_read_by_its_id() -> None:
             assert (part.status, part.body) == (206, body[:1])
             same = await cluster.get(named, if_none_match=got.headers["etag"])
             assert (same.status, same.headers["x-version-id"]) == (304, version_id)
-            refused(await cluster.get(named, if_match='"other"'), 412, "PreconditionFailed")
+            assert (await cluster.get(named, if_modified_since=got.headers["last-modified"])).status == 304
+            for failing in ({"if_match": '"other"'}, {"if_unmodified_since": formatdate(0, usegmt=True)}):
+                refused(await cluster.get(named, **failing), 412, "PreconditionFailed")
         assert (await cluster.get(A)).headers["x-version-id"] == ids[-1]
         refused(await cluster.get(f"{A}?version={NO_SUCH}"), 404, "NoSuchVersion")
         for text in ("", "x", "NULL", ids[0] + "!", "1"):
@@ -145,6 +147,9 @@ async def test_while_versioning_is_suspended_writes_replace_only_the_null_versio
         ]
         gone = await cluster.call("DELETE", A)
         assert (gone.headers["x-version-id"], gone.headers["x-delete-marker"]) == ("null", "true")
+        hidden = await cluster.get(A)
+        refused(hidden, 404, "NoSuchKey")
+        assert (hidden.headers["x-version-id"], hidden.headers["x-delete-marker"]) == ("null", "true")
         assert [each["delete_marker"] for each in await versions(cluster)] == [True, False]
         assert (await cluster.get(f"{A}?version={kept}")).body == b"kept"
 
@@ -228,13 +233,3 @@ async def test_completing_an_upload_creates_a_version() -> None:
         assert (await cluster.get(f"{A}?version={first}")).body == b"1"
         assert (await cluster.call("DELETE", named)).status == 204
         assert (await cluster.get(A)).body == b"1"
-
-
-async def test_date_conditions_apply_to_the_named_version() -> None:
-    async with running_cluster() as cluster:
-        await make_box(cluster)
-        made = await cluster.put(A, b"1")
-        named = f"{A}?version={made.json['version_id']}"
-        modified = (await cluster.get(named)).headers["last-modified"]  # may be ahead of the wall clock
-        assert (await cluster.get(named, if_modified_since=modified)).status == 304
-        refused(await cluster.get(named, if_unmodified_since=formatdate(0, usegmt=True)), 412, "PreconditionFailed")

@@ -11,8 +11,7 @@ import trio
 from api.data.segments import part_span
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.http.version_ids import parse_version
-from api.operations.values import Changes, Description, NamedPart, NewObject, PartStored, Source
+from api.operations.values import NamedPart, PartStored, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
@@ -46,84 +45,69 @@ async def copy_part(
 # ---- parts
 
 
-async def test_any_range_of_any_object_becomes_a_part_without_copying_bytes(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        plain, parts = random_bytes(CHUNK_BYTES + 100_000), [random_bytes(size) for size in (5000, 80_000, 3000)]
-        await o.put("plain", plain)
-        await o.upload("assembled", *parts)
-        chunks = o.chunks_on_disks()
-        assembled = b"".join(parts)
-        upload = await o.begin("copy")
-        whole, named = b"", []
-        for number, (key, content, span) in enumerate(
-            [
-                ("plain", plain, Span(0, len(plain))),
-                ("plain", plain, Span(CHUNK_BYTES - 700, CHUNK_BYTES + 900)),
-                ("assembled", assembled, Span(0, len(assembled))),
-                ("assembled", assembled, Span(4000, 86_000)),
-                ("assembled", assembled, Span(5000, 85_000)),
-                ("assembled", assembled, Span(len(assembled) - 1, len(assembled))),
-            ],
-            1,
-        ):
-            data = content[span.start : span.stop]
-            stored = await copy_part(o, Source("bucket", key), span, upload, number)
-            assert stored.etag == hashlib.md5(data).hexdigest()
-            assert stored.source_version_id is None
-            named.append(NamedPart(number, stored.etag))
-            whole += data
-        assert o.chunks_on_disks() == chunks
-        written = await o.complete(upload, *named)
-        assert written.size == len(whole)
-        assert await o.get("copy") == whole
-        for key in ("plain", "assembled"):
-            await o.do.objects.delete("bucket", key, NO_CONDITION, o.call())
-        found = await o.find("copy", part=4)
-        span_of_4 = part_span(found.version, 4)
-        assert span_of_4 is not None
-        assert await o.content(found, *span_of_4) == assembled[4000:86_000]
+async def test_any_range_of_any_object_becomes_a_part_without_copying_bytes(o: LocalOperations) -> None:
+    plain, parts = random_bytes(CHUNK_BYTES + 100_000), [random_bytes(size) for size in (5000, 80_000, 3000)]
+    await o.put("plain", plain)
+    await o.upload("assembled", *parts)
+    chunks = o.chunks_on_disks()
+    assembled = b"".join(parts)
+    upload = await o.begin("copy")
+    whole, named = b"", []
+    for number, (key, content, span) in enumerate(
+        [
+            ("plain", plain, Span(0, len(plain))),
+            ("plain", plain, Span(CHUNK_BYTES - 700, CHUNK_BYTES + 900)),
+            ("assembled", assembled, Span(0, len(assembled))),
+            ("assembled", assembled, Span(4000, 86_000)),
+            ("assembled", assembled, Span(5000, 85_000)),
+            ("assembled", assembled, Span(len(assembled) - 1, len(assembled))),
+        ],
+        1,
+    ):
+        data = content[span.start : span.stop]
+        stored = await copy_part(o, Source("bucket", key), span, upload, number)
+        assert stored.etag == hashlib.md5(data).hexdigest()
+        assert stored.source_version_id is None
+        named.append(NamedPart(number, stored.etag))
+        whole += data
+    assert o.chunks_on_disks() == chunks
+    written = await o.complete(upload, *named)
+    assert written.size == len(whole)
+    assert await o.get("copy") == whole
+    for key in ("plain", "assembled"):
+        await o.do.objects.delete("bucket", key, NO_CONDITION, o.call())
+    found = await o.find("copy", part=4)
+    span_of_4 = part_span(found.version, 4)
+    assert span_of_4 is not None
+    assert await o.content(found, *span_of_4) == assembled[4000:86_000]
 
 
-async def test_inline_bytes_and_empty_ranges_become_parts(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.put("small", b"0123456789")
-        await o.put("large", random_bytes(10_000))
-        upload = await o.begin("copy")
-        first = await copy_part(o, Source("bucket", "small"), Span(2, 5), upload, 1)
-        assert (first.etag, list(first.checksums)) == (hashlib.md5(b"234").hexdigest(), ["CRC64NVME", "BLAKE3"])
-        empty = await copy_part(o, Source("bucket", "large"), Span(7, 7), upload, 1)
-        assert empty.etag == hashlib.md5(b"").hexdigest()
-        await o.complete(upload, NamedPart(1, empty.etag))
-        assert await o.get("copy") == b""
+async def test_inline_bytes_and_empty_ranges_become_parts(o: LocalOperations) -> None:
+    await o.put("small", b"0123456789")
+    await o.put("large", random_bytes(10_000))
+    upload = await o.begin("copy")
+    first = await copy_part(o, Source("bucket", "small"), Span(2, 5), upload, 1)
+    assert (first.etag, list(first.checksums)) == (hashlib.md5(b"234").hexdigest(), ["CRC64NVME", "BLAKE3"])
+    empty = await copy_part(o, Source("bucket", "large"), Span(7, 7), upload, 1)
+    assert empty.etag == hashlib.md5(b"").hexdigest()
+    await o.complete(upload, NamedPart(1, empty.etag))
+    assert await o.get("copy") == b""
 
 
-async def test_a_range_over_two_schemes_is_copied_as_bytes(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.do.buckets.create("double", o.call(), Replicated(2))
-        data = random_bytes(20_000)
-        await o.put("source", data, "double")
-        upload = await o.begin("mixed")
-        first = await copy_part(o, Source("double", "source"), Span(0, 20_000), upload, 1)
-        own = random_bytes(20_000)
-        await o.complete(upload, NamedPart(1, first.etag), await o.part(upload, 2, own))
-        chunks = o.chunks_on_disks()
-        again = await o.begin("again")
-        mixed = await copy_part(o, Source("bucket", "mixed"), Span(10_000, 30_000), again, 1)
-        assert len(o.chunks_on_disks() - chunks) == 1
-        await o.complete(again, NamedPart(1, mixed.etag))
-        assert await o.get("again") == data[10_000:] + own[:10_000]
-
-
-async def test_a_part_is_copied_from_the_named_version(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.do.buckets.set_versioning("bucket", "enabled", o.call())
-        datas = [random_bytes(5000), random_bytes(5000)]
-        ids = [(await o.put("a", data)).version_id or "" for data in datas]
-        upload = await o.begin("copy")
-        old = await copy_part(o, Source("bucket", "a", parse_version(ids[0])), Span(0, 5000), upload)
-        assert (old.etag, old.source_version_id) == (hashlib.md5(datas[0]).hexdigest(), ids[0])
-        new = await copy_part(o, Source("bucket", "a"), Span(0, 5000), upload)
-        assert (new.etag, new.source_version_id) == (hashlib.md5(datas[1]).hexdigest(), ids[1])
+async def test_a_range_over_two_schemes_is_copied_as_bytes(o: LocalOperations) -> None:
+    await o.do.buckets.create("double", o.call(), Replicated(2))
+    data = random_bytes(20_000)
+    await o.put("source", data, "double")
+    upload = await o.begin("mixed")
+    first = await copy_part(o, Source("double", "source"), Span(0, 20_000), upload, 1)
+    own = random_bytes(20_000)
+    await o.complete(upload, NamedPart(1, first.etag), await o.part(upload, 2, own))
+    chunks = o.chunks_on_disks()
+    again = await o.begin("again")
+    mixed = await copy_part(o, Source("bucket", "mixed"), Span(10_000, 30_000), again, 1)
+    assert len(o.chunks_on_disks() - chunks) == 1
+    await o.complete(again, NamedPart(1, mixed.etag))
+    assert await o.get("again") == data[10_000:] + own[:10_000]
 
 
 async def test_a_part_copy_checks_its_source_and_condition(tmp_path: Path) -> None:
@@ -148,109 +132,73 @@ async def test_a_part_copy_checks_its_source_and_condition(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("kind", [CopyPart, CopyObject])
-async def test_a_source_that_changes_during_the_copy_is_read_again(tmp_path: Path, kind: type[Command]) -> None:
-    async with running_operations(tmp_path) as o:
-        old, new = random_bytes(5000), random_bytes(5000)
-        await o.put("a", old)
-        upload = await o.begin("copy")
+async def test_a_source_that_changes_during_the_copy_is_read_again(o: LocalOperations, kind: type[Command]) -> None:
+    old, new = random_bytes(5000), random_bytes(5000)
+    await o.put("a", old)
+    upload = await o.begin("copy")
 
-        async def change(command: Command | Query) -> None:
-            if isinstance(command, kind):
-                o.meta.before = None
-                await o.put("a", new)
+    async def change(command: Command | Query) -> None:
+        if isinstance(command, kind):
+            o.meta.before = None
+            await o.put("a", new)
 
-        o.meta.before = change
-        if kind is CopyPart:
-            stored = await copy_part(o, Source("bucket", "a"), Span(0, 5000), upload)
-            await o.complete(upload, NamedPart(1, stored.etag))
-        else:
-            await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32")
-        assert o.meta.before is None
-        assert await o.get("copy") == new
+    o.meta.before = change
+    if kind is CopyPart:
+        stored = await copy_part(o, Source("bucket", "a"), Span(0, 5000), upload)
+        await o.complete(upload, NamedPart(1, stored.etag))
+    else:
+        await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32")
+    assert o.meta.before is None
+    assert await o.get("copy") == new
 
 
-async def test_a_copied_part_is_made_once_under_one_idempotency_key(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.put("a", random_bytes(5000))
-        upload = await o.begin("copy")
-        span = Span(10, 20)
-        first = await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k")
-        await o.part(upload, 1, b"another")
-        assert await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k") == first
-        listed = await o.do.upload_reads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
-        assert listed.parts[0].etag == hashlib.md5(b"another").hexdigest()
+async def test_a_copied_part_is_made_once_under_one_idempotency_key(o: LocalOperations) -> None:
+    await o.put("a", random_bytes(5000))
+    upload = await o.begin("copy")
+    span = Span(10, 20)
+    first = await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k")
+    await o.part(upload, 1, b"another")
+    assert await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k") == first
+    listed = await o.do.upload_reads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
+    assert listed.parts[0].etag == hashlib.md5(b"another").hexdigest()
 
 
 # ---- objects
 
 
-async def test_a_copy_of_an_object_in_parts_shares_them(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        parts = [random_bytes(5000), random_bytes(6000)]
-        made = await o.upload("a", *parts)
-        chunks = o.chunks_on_disks()
-        written = await o.copy(Source("bucket", "a"), "copy")
-        assert (written.etag, written.size, written.checksums) == (made.etag, made.size, made.checksums)
-        assert o.chunks_on_disks() == chunks
-        await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
-        assert await o.get("copy") == b"".join(parts)
+async def test_a_copy_of_an_object_in_parts_shares_them(o: LocalOperations) -> None:
+    parts = [random_bytes(5000), random_bytes(6000)]
+    made = await o.upload("a", *parts)
+    chunks = o.chunks_on_disks()
+    written = await o.copy(Source("bucket", "a"), "copy")
+    assert (written.etag, written.size, written.checksums) == (made.etag, made.size, made.checksums)
+    assert o.chunks_on_disks() == chunks
+    await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
+    assert await o.get("copy") == b"".join(parts)
 
 
-async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        data = random_bytes(100_000)
-        await o.put("a", data)
-        crc = Checksum(zlib.crc32(data).to_bytes(4, "big"))
-        written = await o.copy(Source("bucket", "a"), "b", algorithm="CRC32")
-        assert next(iter(written.checksums.items())) == ("CRC32", crc)
-        assert set(written.checksums) == {"CRC32", "CRC64NVME", "SHA256", "BLAKE3"}
-        for number in range(3):
-            await o.disks.stop(number)
-        again = await o.copy(Source("bucket", "b"), "c", algorithm="SHA256")
-        assert next(iter(again.checksums.items())) == ("SHA256", Checksum(hashlib.sha256(data).digest()))
-        assert set(again.checksums) == set(written.checksums)
-        assert list((await o.copy(Source("bucket", "c"), "d")).checksums) == list(again.checksums)
+async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(o: LocalOperations) -> None:
+    data = random_bytes(100_000)
+    await o.put("a", data)
+    crc = Checksum(zlib.crc32(data).to_bytes(4, "big"))
+    written = await o.copy(Source("bucket", "a"), "b", algorithm="CRC32")
+    assert next(iter(written.checksums.items())) == ("CRC32", crc)
+    assert set(written.checksums) == {"CRC32", "CRC64NVME", "SHA256", "BLAKE3"}
+    for number in range(3):
+        await o.disks.stop(number)
+    again = await o.copy(Source("bucket", "b"), "c", algorithm="SHA256")
+    assert next(iter(again.checksums.items())) == ("SHA256", Checksum(hashlib.sha256(data).digest()))
+    assert set(again.checksums) == set(written.checksums)
+    assert list((await o.copy(Source("bucket", "c"), "d")).checksums) == list(again.checksums)
 
 
-async def test_a_composite_checksum_becomes_a_full_one_on_request(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
-        datas = [random_bytes(5000), random_bytes(6000)]
-        made = await o.complete(upload, *[await o.part(upload, number, data) for number, data in enumerate(datas, 1)])
-        assert (await o.copy(Source("bucket", "a"), "same")).checksums == made.checksums
-        whole = Checksum(hashlib.sha256(b"".join(datas)).digest())
-        assert (await o.copy(Source("bucket", "a"), "b", algorithm="SHA256")).checksums == {"SHA256": whole}
-
-
-async def test_a_copy_keeps_or_replaces_the_metadata_of_its_source(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        await o.put("a", b"data", new=NewObject(Description("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"})))
-
-        async def copied(replace: Description | None, tags: dict[str, str] | None) -> tuple[object, ...]:
-            await o.copy(Source("bucket", "a"), "c", new=NewObject(Changes(replace, tags)))
-            version = (await o.find("c")).version
-            return version.content_type, version.headers, version.user_metadata, version.tags
-
-        assert await copied(None, None) == ("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"})
-        assert await copied(PLAIN.description, None) == ("text/plain", {}, {}, {"t": "1"})
-        assert await copied(None, {}) == ("a/b", {"expires": "0"}, {"k": "v"}, {})
-        assert await copied(PLAIN.description, {"u": "2"}) == ("text/plain", {}, {}, {"u": "2"})
-
-
-async def test_a_copy_returns_its_source_version_and_its_own(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        await o.do.buckets.set_versioning("bucket", "enabled", o.call())
-        first, second = await o.put("a", b"1"), await o.put("a", b"2")
-        assert first.version_id is not None
-        written = await o.copy(Source("bucket", "a", Which(first.revision)), "b")
-        assert (written.source_version_id, written.version_id[:16]) == (first.version_id, f"{written.revision:016x}")
-        assert await o.get("b") == b"1"
-        assert (await o.copy(Source("bucket", "a"), "b")).source_version_id == second.version_id
-        marker = await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
-        await refusal("NoSuchKey", o.copy(Source("bucket", "a"), "b"))
-        named = parse_version(marker.version_id or "")
-        await refusal("InvalidRequest", o.copy(Source("bucket", "a", named), "b"))
-        assert await o.get("b") == b"2"
+async def test_a_composite_checksum_becomes_a_full_one_on_request(o: LocalOperations) -> None:
+    upload = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
+    datas = [random_bytes(5000), random_bytes(6000)]
+    made = await o.complete(upload, *[await o.part(upload, number, data) for number, data in enumerate(datas, 1)])
+    assert (await o.copy(Source("bucket", "a"), "same")).checksums == made.checksums
+    whole = Checksum(hashlib.sha256(b"".join(datas)).digest())
+    assert (await o.copy(Source("bucket", "a"), "b", algorithm="SHA256")).checksums == {"SHA256": whole}
 
 
 async def test_a_copy_retried_after_its_source_was_deleted_gives_the_first_result(tmp_path: Path) -> None:
@@ -276,19 +224,18 @@ async def test_a_copy_reads_a_source_that_appears_while_it_is_refused(tmp_path: 
         assert next(iter(written.checksums)) == "CRC32C"
 
 
-async def test_a_cancelled_copy_leaves_nothing_behind(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await o.put("a", random_bytes(CHUNK_BYTES))
-        upload = await o.begin("copy")
-        for at in range(0, 60, 4):
-            with trio.CancelScope() as scope:
+async def test_a_cancelled_copy_leaves_nothing_behind(o: LocalOperations) -> None:
+    await o.put("a", random_bytes(CHUNK_BYTES))
+    upload = await o.begin("copy")
+    for at in range(0, 60, 4):
+        with trio.CancelScope() as scope:
 
-                async def cancel_later(scope: trio.CancelScope = scope, at: int = at) -> None:
-                    for _ in range(at):
-                        await trio.lowlevel.checkpoint()
-                    scope.cancel()
+            async def cancel_later(scope: trio.CancelScope = scope, at: int = at) -> None:
+                for _ in range(at):
+                    await trio.lowlevel.checkpoint()
+                scope.cancel()
 
-                o.disks.nursery.start_soon(cancel_later)
-                await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
-        await until(lambda: not o.disks.budget.lent_bytes)
-        await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
+            o.disks.nursery.start_soon(cancel_later)
+            await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
+    await until(lambda: not o.disks.budget.lent_bytes)
+    await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)

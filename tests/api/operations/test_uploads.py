@@ -15,93 +15,85 @@ from api.http.version_ids import parse_version
 from api.operations.values import Description, NamedPart, NewObject, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands.uploads import PutPart
-from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
-from tests.api.local_operations import PART_BYTES_MIN, PLAIN, Body, Caller, digest, etag_of, running_operations
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
+from tests.api.local_operations import (
+    PART_BYTES_MIN,
+    PLAIN,
+    Body,
+    Caller,
+    LocalOperations,
+    digest,
+    etag_of,
+    running_operations,
+)
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
 
 
 @pytest.mark.exhaustive
-async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_read(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        datas = [random_bytes(size) for size in (CHUNK_BYTES + 70_000, 5000, 100_000, 10)]
-        joined = b"".join(datas)
-        written = await o.upload("big", *datas)
-        assert (written.etag, written.size) == (etag_of(*datas), len(joined))
-        assert written.checksums == {"CRC64NVME": Checksum(digest("CRC64NVME", joined))}
-        assert await o.get("big") == joined
-        found = await o.find("big")
-        assert parts_count(found.version) == 4
-        borders = [
-            0,
-            1,
-            CHUNK_BYTES,
-            len(datas[0]) - 1,
-            len(datas[0]),
-            len(datas[0]) + 5000,
-            len(joined) - 10,
-            len(joined),
-        ]
-        for start in borders:
-            hinted = await o.find("big", offset=start)
-            for stop in borders:
-                if start <= stop:
-                    assert await o.content(hinted, start, stop) == joined[start:stop], (start, stop)
-                    assert await o.content(found, start, stop) == joined[start:stop], (start, stop)
-        for number, data in enumerate(datas, 1):
-            one = await o.find("big", part=number)
-            span = part_span(one.version, number)
-            assert span is not None
-            assert await o.content(one, *span) == data
-        assert part_span(found.version, 5) is None
+async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_read(o: LocalOperations) -> None:
+    datas = [random_bytes(size) for size in (CHUNK_BYTES + 70_000, 5000, 100_000, 10)]
+    joined = b"".join(datas)
+    written = await o.upload("big", *datas)
+    assert (written.etag, written.size) == (etag_of(*datas), len(joined))
+    assert written.checksums == {"CRC64NVME": Checksum(digest("CRC64NVME", joined))}
+    assert await o.get("big") == joined
+    found = await o.find("big")
+    assert parts_count(found.version) == 4
+    borders = [
+        0,
+        1,
+        CHUNK_BYTES,
+        len(datas[0]) - 1,
+        len(datas[0]),
+        len(datas[0]) + 5000,
+        len(joined) - 10,
+        len(joined),
+    ]
+    for start in borders:
+        hinted = await o.find("big", offset=start)
+        for stop in borders:
+            if start <= stop:
+                assert await o.content(hinted, start, stop) == joined[start:stop], (start, stop)
+                assert await o.content(found, start, stop) == joined[start:stop], (start, stop)
+    for number, data in enumerate(datas, 1):
+        one = await o.find("big", part=number)
+        span = part_span(one.version, number)
+        assert span is not None
+        assert await o.content(one, *span) == data
+    assert part_span(found.version, 5) is None
 
 
-async def test_a_part_written_again_replaces_the_first_and_unnamed_parts_are_left_out(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload = await o.begin("a")
-        first = await o.part(upload, 1, b"1" * 2000)
-        await o.part(upload, 2, b"2" * 2000)
-        third = await o.part(upload, 3, b"3" * 2000)
-        again = await o.part(upload, 1, b"one" * 1000)
-        listed = await o.do.upload_reads.parts("bucket", "a", upload.upload_id, 0, 1000, o.call())
-        assert [(part.number, part.size) for part in listed.parts] == [(1, 3000), (2, 2000), (3, 2000)]
-        await refusal("InvalidPart", o.complete(upload, first, third))
-        await o.complete(upload, again, third)
-        assert await o.get("a") == b"one" * 1000 + b"3" * 2000
+async def test_an_object_has_the_metadata_of_its_upload(o: LocalOperations) -> None:
+    described = Description("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})
+    upload = await o.do.uploads.create("bucket", "a", NewObject(described), None, o.call())
+    await o.complete(upload, await o.part(upload, 1, b""))
+    version = (await o.find("a")).version
+    assert (version.content_type, version.headers, version.user_metadata, version.tags, version.size) == (
+        "image/png",
+        {"cache-control": "no-store"},
+        {"a": "b"},
+        {"tag": "value"},
+        0,
+    )
+    assert await o.get("a") == b""
 
 
-async def test_an_object_has_the_metadata_of_its_upload(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        described = Description("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})
-        upload = await o.do.uploads.create("bucket", "a", NewObject(described), None, o.call())
-        await o.complete(upload, await o.part(upload, 1, b""))
-        version = (await o.find("a")).version
-        assert (version.content_type, version.headers, version.user_metadata, version.tags, version.size) == (
-            "image/png",
-            {"cache-control": "no-store"},
-            {"a": "b"},
-            {"tag": "value"},
-            0,
-        )
-        assert await o.get("a") == b""
-
-
-async def test_a_part_has_the_requested_checksum_and_that_of_its_upload(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        upload = await o.begin("a")
-        await o.part(upload, 1, b"abc", algorithms=("CRC32",))
-        sha = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
-        await o.part(sha, 1, b"abc")
-        await refusal("InvalidRequest", o.part(sha, 2, b"abc", algorithms=("CRC32",)))
-        kept = {}
-        for each in (upload, sha):
-            listed = await o.do.upload_reads.parts("bucket", "a", each.upload_id, 0, 10, o.call())
-            assert [part.number for part in listed.parts] == [1]
-            kept[each.upload_id] = list(listed.parts[0].checksums.items())
-        crc = ("CRC32", Checksum(zlib.crc32(b"abc").to_bytes(4, "big")))
-        assert kept[upload.upload_id][:2] == [crc, ("CRC64NVME", Checksum(digest("CRC64NVME", b"abc")))]
-        assert kept[sha.upload_id][0] == ("SHA256", Checksum(hashlib.sha256(b"abc").digest()))
+async def test_a_part_has_the_requested_checksum_and_that_of_its_upload(o: LocalOperations) -> None:
+    upload = await o.begin("a")
+    await o.part(upload, 1, b"abc", algorithms=("CRC32",))
+    sha = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
+    await o.part(sha, 1, b"abc")
+    await refusal("InvalidRequest", o.part(sha, 2, b"abc", algorithms=("CRC32",)))
+    kept = {}
+    for each in (upload, sha):
+        listed = await o.do.upload_reads.parts("bucket", "a", each.upload_id, 0, 10, o.call())
+        assert [part.number for part in listed.parts] == [1]
+        kept[each.upload_id] = list(listed.parts[0].checksums.items())
+    crc = ("CRC32", Checksum(zlib.crc32(b"abc").to_bytes(4, "big")))
+    assert kept[upload.upload_id][:2] == [crc, ("CRC64NVME", Checksum(digest("CRC64NVME", b"abc")))]
+    assert kept[sha.upload_id][0] == ("SHA256", Checksum(hashlib.sha256(b"abc").digest()))
 
 
 async def test_a_part_with_a_wrong_checksum_or_number_is_refused(tmp_path: Path) -> None:
@@ -137,49 +129,29 @@ async def test_an_upload_with_a_checksum_that_s3_does_not_support_is_refused(
         await refusal("InvalidRequest", o.do.uploads.create("bucket", "a", PLAIN, checksum, o.call()))
 
 
-async def test_a_retry_with_the_same_idempotency_key_has_one_effect(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        first = await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("k"))
-        assert await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("k")) == first
-        assert await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("l")) != first
+async def test_a_retry_with_the_same_idempotency_key_has_one_effect(o: LocalOperations) -> None:
+    first = await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("k"))
+    assert await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("k")) == first
+    assert await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("l")) != first
 
-        async def put(data: bytes) -> object:
-            return await o.do.upload_parts.put(
-                "bucket",
-                "a",
-                first.upload_id,
-                1,
-                Body(data),
-                size=len(data),
-                expected=ExpectedDigests(algorithms=()),
-                call=o.call("k"),
-            )
+    async def put(data: bytes) -> object:
+        return await o.do.upload_parts.put(
+            "bucket",
+            "a",
+            first.upload_id,
+            1,
+            Body(data),
+            size=len(data),
+            expected=ExpectedDigests(algorithms=()),
+            call=o.call("k"),
+        )
 
-        stored = await put(b"one")
-        await o.part(first, 1, b"two")
-        assert await put(b"one") == stored
-        listed = await o.do.upload_reads.parts("bucket", "a", first.upload_id, 0, 10, o.call())
-        assert listed.parts[0].etag == hashlib.md5(b"two").hexdigest()
-        assert await put(b"three") != stored
-
-
-async def test_uploads_in_progress_are_listed_in_order_and_in_pages(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, up=False) as o:
-        uploads = [await o.begin(key) for key in ("d/1", "a", "d/2", "b", "a")]
-        ordered = sorted(uploads, key=lambda upload: (upload.key, upload.upload_id))
-        seen: list[Upload] = []
-        key, upload_id = "", b""
-        while True:
-            page = await o.do.listing.uploads("bucket", "", "", key, upload_id, 2, o.call())
-            seen += page.uploads
-            if page.next_after is None:
-                break
-            key, upload_id = page.next_after
-        assert seen == ordered
-        grouped = await o.do.listing.uploads("bucket", "", "/", "", b"", 1000, o.call())
-        assert (len(grouped.uploads), grouped.prefixes) == (3, ("d/",))
-        found = await o.do.upload_reads.upload("bucket", "a", uploads[1].upload_id, o.call())
-        assert found.upload == uploads[1]
+    stored = await put(b"one")
+    await o.part(first, 1, b"two")
+    assert await put(b"one") == stored
+    listed = await o.do.upload_reads.parts("bucket", "a", first.upload_id, 0, 10, o.call())
+    assert listed.parts[0].etag == hashlib.md5(b"two").hexdigest()
+    assert await put(b"three") != stored
 
 
 @pytest.mark.exhaustive

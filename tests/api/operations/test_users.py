@@ -62,14 +62,9 @@ async def test_missing_values_are_generated_and_a_given_secret_is_never_returned
         assert {name: listed[1][name] for name in returned if name != "access_key"} == {
             name: value for name, value in returned.items() if name != "access_key"
         }
-
-
-async def test_generated_values_differ_between_users() -> None:
-    async with running_cluster() as cluster:
-        made = [await add(cluster, name) for name in ("ann", "bob")]
-        for name in ("id", "access_key", "secret_key"):
-            assert made[0][name] != made[1][name]
-        assert SECRET not in str(made)
+        other = await add(cluster, "cat")
+        assert all(made[name] != other[name] for name in ("id", "access_key", "secret_key"))
+        assert SECRET not in str([made, other])
 
 
 async def test_a_user_may_have_several_keys_and_each_can_be_removed() -> None:

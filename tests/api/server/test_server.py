@@ -138,19 +138,19 @@ async def test_an_answer_before_the_body_reaches_a_client_that_is_still_sending(
 
 
 @BOTH
-async def test_a_body_that_stands_still_is_ended(by: Server) -> None:
+@pytest.mark.parametrize(
+    "begun",
+    [
+        b"PUT /objects/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel",
+        *map(chunked, (b"", b"5", b"1\r\n-\r", b"1\r\n-\r\n0\r\n")),
+    ],
+    ids=range(5),
+)
+async def test_a_body_that_stands_still_anywhere_is_ended(by: Server, begun: bytes) -> None:
     async with edge(server=by, body_idle_s=0.05) as server:
-        answer = await server.say(b"PUT /objects/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel")
+        answer = await server.say(begun)
     assert answer.startswith(b"HTTP/1.1 408 ")
     assert msgspec.json.decode(answer.partition(b"\r\n\r\n")[2])["limit"] == {"body_idle_s": 0.05}
-
-
-@BOTH
-@pytest.mark.parametrize("begun", [b"", b"5", b"1\r\n-\r", b"1\r\n-\r\n0\r\n"])
-async def test_a_chunked_body_that_stands_still_anywhere_is_ended(by: Server, begun: bytes) -> None:
-    async with edge(server=by, body_idle_s=0.05) as server:
-        answer = await server.say(chunked(begun))
-    assert answer.startswith(b"HTTP/1.1 408 ")
 
 
 @BOTH
@@ -230,33 +230,38 @@ async def test_requests_over_the_cap_get_503_slow_down(by: Server) -> None:
         assert (await read_answer(one))[0] == 200
 
 
+class EndlessAnswer:
+    """A handler whose answer has no end. It counts the bytes that the server pulls, and notes when it is closed."""
+
+    def __init__(self) -> None:
+        self.pulled = 0
+        self.closed = trio.Event()
+
+    async def handle(self, _request: Request) -> Response:
+        return Response(200, stream=self._stream, length=10**12)
+
+    @asynccontextmanager
+    async def _stream(self) -> AsyncIterator[AsyncIterator[bytes]]:
+        try:
+            async with aclosing(self._pieces()) as opened:
+                yield opened
+        finally:
+            self.closed.set()
+
+    async def _pieces(self) -> AsyncGenerator[bytes]:
+        while True:
+            self.pulled += 1_000_000
+            yield bytes(1_000_000)
+
+
 @BOTH
 async def test_a_client_that_never_reads_is_dropped_and_holds_little(by: Server) -> None:
-    pulled = 0
-    failed = trio.Event()
-
-    async def handler(request: Request) -> Response:
-        @asynccontextmanager
-        async def stream() -> AsyncIterator[AsyncIterator[bytes]]:
-            async def pieces() -> AsyncGenerator[bytes]:
-                nonlocal pulled
-                while True:
-                    pulled += 1_000_000
-                    yield bytes(1_000_000)
-
-            try:
-                async with aclosing(pieces()) as opened:
-                    yield opened
-            finally:
-                failed.set()
-
-        return Response(200, stream=stream, length=10**12)
-
-    async with edge(handler, server=by, send_idle_s=0.2) as server, await server.connect() as stream:
+    answer = EndlessAnswer()
+    async with edge(answer.handle, server=by, send_idle_s=0.2) as server, await server.connect() as stream:
         await stream.send_all(GET + b"\r\n")
         with trio.fail_after(10):
-            await failed.wait()
-    assert pulled < 50_000_000
+            await answer.closed.wait()
+    assert answer.pulled < 50_000_000
 
 
 @BOTH
@@ -294,29 +299,13 @@ async def test_idle_connections_end_at_once_when_the_server_stops(by: Server) ->
 
 @BOTH
 async def test_a_client_that_never_reads_does_not_hold_up_the_end(by: Server) -> None:
-    ended = trio.Event()
-
-    async def handler(request: Request) -> Response:
-        @asynccontextmanager
-        async def stream() -> AsyncIterator[AsyncIterator[bytes]]:
-            async def pieces() -> AsyncGenerator[bytes]:
-                while True:
-                    yield bytes(1_000_000)
-
-            try:
-                async with aclosing(pieces()) as opened:
-                    yield opened
-            finally:
-                ended.set()
-
-        return Response(200, stream=stream, length=10**12)
-
-    async with edge(handler, server=by, graceful_s=0.2) as server, await server.connect() as stream:
+    answer = EndlessAnswer()
+    async with edge(answer.handle, server=by, graceful_s=0.2) as server, await server.connect() as stream:
         await stream.send_all(GET + b"\r\n")
         assert await stream.receive_some(1)
         server.stopping.set()
         with trio.fail_after(5):
-            await ended.wait()
+            await answer.closed.wait()
 
 
 async def test_what_a_client_says_during_its_answer_is_its_next_request() -> None:

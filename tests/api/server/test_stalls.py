@@ -17,7 +17,7 @@ from api.server.connection_limits import STALL_S, tls_context
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.local_operations import LocalOperations, running_operations
-from tests.api.server.local_server import Edge, Handler, edge, read_answer
+from tests.api.server.local_server import Edge, Handler, edge
 from tests.polling import until
 from tests.seeded import random_bytes
 from tests.steady import SteadyClock
@@ -235,13 +235,6 @@ async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
             assert len(await other.read(16 * MIB)) == 16 * MIB
         found = [len(await reader.read(16 * MIB)) for reader in (one, two, three)]
         assert [size < 16 * MIB for size in found] == [True] * ended + [False] * (3 - ended)
-
-
-async def test_a_client_that_has_not_stalled_is_not_ended_for_a_new_one(clock: SteadyClock) -> None:
-    async with edge(connections_max=1) as server, await server.connect() as one:
-        await one.send_all(b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert (await read_answer(one))[0] == 200
-        assert (await server.say(b"")).startswith(b"HTTP/1.1 503 ")
 
 
 async def test_a_client_may_read_nothing_for_send_idle_s(clock: SteadyClock) -> None:

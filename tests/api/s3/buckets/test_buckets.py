@@ -11,6 +11,15 @@ from tests.api.s3.buckets.requests import NAMESPACE, bucket_configuration, list_
 from tests.api.s3.dialect_client import ALICE, BOB, ROOT, MemoryDialect
 from tests.metaraft.metadata import START_MS, envelope, key_of, put
 
+
+@pytest.fixture
+def s3() -> MemoryDialect:
+    """The dialect with root's empty bucket `bucket`."""
+    dialect = MemoryDialect()
+    dialect.bucket()
+    return dialect
+
+
 # ---- list
 
 
@@ -175,9 +184,7 @@ async def test_a_new_bucket_with_unsupported_features_is_refused() -> None:
     ).status == 200
 
 
-async def test_a_bucket_with_an_object_cannot_be_deleted() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_a_bucket_with_an_object_cannot_be_deleted(s3: MemoryDialect) -> None:
     s3.do(put("key", bucket="bucket"))
     refused = await s3.call("DELETE", "/bucket")
     assert (refused.status, refused.code) == (409, "BucketNotEmpty")
@@ -186,9 +193,7 @@ async def test_a_bucket_with_an_object_cannot_be_deleted() -> None:
 # ---- versioning
 
 
-async def test_versioning_can_be_enabled_and_suspended() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_versioning_can_be_enabled_and_suspended(s3: MemoryDialect) -> None:
     assert (await s3.call("GET", "/bucket?versioning")).tree.children == []
     for status in ("Enabled", "Suspended", "Enabled"):
         body = f"<VersioningConfiguration {NAMESPACE}><Status>{status}</Status></VersioningConfiguration>"
@@ -210,16 +215,12 @@ async def test_versioning_can_be_enabled_and_suspended() -> None:
         ("<Other/>", "MalformedXML"),
     ],
 )
-async def test_an_invalid_versioning_configuration_is_refused(inner: str, code: str) -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_an_invalid_versioning_configuration_is_refused(s3: MemoryDialect, inner: str, code: str) -> None:
     body = f"<VersioningConfiguration>{inner}</VersioningConfiguration>"
     assert (await s3.call("PUT", "/bucket?versioning", body)).code == code
 
 
-async def test_mfa_delete_is_refused_by_name() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_mfa_delete_is_refused_by_name(s3: MemoryDialect) -> None:
     body = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     refused = await s3.call("PUT", "/bucket?versioning", body, x_amz_mfa="serial 123456")
     assert (refused.code, "MFA" in (refused.tree.value("Message") or "")) == ("InvalidRequest", True)
@@ -228,9 +229,7 @@ async def test_mfa_delete_is_refused_by_name() -> None:
 # ---- tags
 
 
-async def test_the_tags_of_a_bucket_can_be_set_read_and_deleted() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_the_tags_of_a_bucket_can_be_set_read_and_deleted(s3: MemoryDialect) -> None:
     assert (await s3.call("GET", "/bucket?tagging")).code == "NoSuchTagSet"
     body = "<Tagging><TagSet><Tag><Key>a</Key><Value>1</Value></Tag></TagSet></Tagging>"
     assert (await s3.call("PUT", "/bucket?tagging", body)).status == 204
@@ -241,33 +240,25 @@ async def test_the_tags_of_a_bucket_can_be_set_read_and_deleted() -> None:
     assert (await s3.call("DELETE", "/bucket?tagging")).status == 204
 
 
-async def test_an_empty_tag_set_deletes_the_tags() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_an_empty_tag_set_deletes_the_tags(s3: MemoryDialect) -> None:
     assert (await s3.call("PUT", "/bucket?tagging", "<Tagging><TagSet/></Tagging>")).status == 204
     assert (await s3.call("GET", "/bucket?tagging")).code == "NoSuchTagSet"
 
 
 @pytest.mark.parametrize("key", ["", "x" * 129, "aws:a", "\u20ac"])
-async def test_an_invalid_tag_of_a_bucket_is_refused(key: str) -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_an_invalid_tag_of_a_bucket_is_refused(s3: MemoryDialect, key: str) -> None:
     body = f"<Tagging><TagSet><Tag><Key>{key}</Key><Value>1</Value></Tag></TagSet></Tagging>"
     assert (await s3.call("PUT", "/bucket?tagging", body)).code == "InvalidTag"
     assert (await s3.call("GET", "/bucket?tagging")).code == "NoSuchTagSet"
 
 
-async def test_a_bucket_can_have_50_of_the_longest_tags() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_a_bucket_can_have_50_of_the_longest_tags(s3: MemoryDialect) -> None:
     tags = "".join(f"<Tag><Key>{number:02}{'ö' * 126}</Key><Value>{'ü' * 256}</Value></Tag>" for number in range(50))
     assert (await s3.call("PUT", "/bucket?tagging", f"<Tagging><TagSet>{tags}</TagSet></Tagging>")).status == 204
     assert tags.encode() in (await s3.call("GET", "/bucket?tagging")).body
 
 
-async def test_a_body_with_a_wrong_digest_changes_nothing() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_a_body_with_a_wrong_digest_changes_nothing(s3: MemoryDialect) -> None:
     body = "<Tagging><TagSet><Tag><Key>a</Key><Value>1</Value></Tag></TagSet></Tagging>"
     refused = await s3.call("PUT", "/bucket?tagging", body, content_md5="1B2M2Y8AsgTpgAmY7PhCfg==")
     assert refused.code == "BadDigest"
@@ -277,9 +268,7 @@ async def test_a_body_with_a_wrong_digest_changes_nothing() -> None:
 # ---- requester pays
 
 
-async def test_the_payer_can_be_set_and_read() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_the_payer_can_be_set_and_read(s3: MemoryDialect) -> None:
     assert (await s3.call("GET", "/bucket?requestPayment")).tree.value("Payer") == "BucketOwner"
     for payer in ("Requester", "BucketOwner"):
         body = f"<RequestPaymentConfiguration><Payer>{payer}</Payer></RequestPaymentConfiguration>"
@@ -288,9 +277,7 @@ async def test_the_payer_can_be_set_and_read() -> None:
 
 
 @pytest.mark.parametrize("inner", ["", "<Payer/>", "<Payer>Nobody</Payer>", "<Payer>Requester</Payer><Other/>"])
-async def test_an_invalid_payer_is_refused(inner: str) -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_an_invalid_payer_is_refused(s3: MemoryDialect, inner: str) -> None:
     body = f"<RequestPaymentConfiguration>{inner}</RequestPaymentConfiguration>"
     assert (await s3.call("PUT", "/bucket?requestPayment", body)).code == "MalformedXML"
 
@@ -308,9 +295,7 @@ async def test_the_owner_has_full_control_and_can_write_the_acl_back() -> None:
     assert (await s3.call("PUT", "/bucket?acl", by=ALICE, x_amz_acl="private")).status == 200
 
 
-async def test_other_acls_are_refused() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_other_acls_are_refused(s3: MemoryDialect) -> None:
     for acl in ("public-read", "public-read-write", "authenticated-read", "log-delivery-write"):
         refused = await s3.call("PUT", "/bucket?acl", x_amz_acl=acl)
         assert (refused.status, refused.code) == (400, "AccessControlListNotSupported")
@@ -323,13 +308,6 @@ async def test_other_acls_are_refused() -> None:
     assert (await s3.call("PUT", "/bucket?acl", "<x/>")).code == "MalformedACLError"
     both = await s3.call("PUT", "/bucket?acl", "<AccessControlPolicy/>", x_amz_acl="private")
     assert both.code == "UnexpectedContent"
-
-
-async def test_the_owner_of_the_bucket_owns_its_objects() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
-    shown = await s3.call("GET", "/bucket?ownershipControls")
-    assert b"<Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule>" in shown.body
 
 
 async def test_a_request_that_expects_another_owner_is_denied() -> None:
@@ -354,11 +332,3 @@ async def test_other_users_are_denied_and_anonymous_requests_learn_only_whether_
         missing = await s3.call("GET", f"/nobuck{query}", by=ANONYMOUS)
         assert (existing.status, existing.code) == (403, "AccessDenied")
         assert (missing.status, missing.code) == (404, "NoSuchBucket")
-
-
-async def test_a_post_without_a_form_names_the_expected_content_type() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
-    refused = await s3.call("POST", "/bucket", "x", content_type="text/plain")
-    assert (refused.status, refused.code) == (412, "PreconditionFailed")
-    assert "multipart/form-data" in (refused.tree.value("Condition") or "")

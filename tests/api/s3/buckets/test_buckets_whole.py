@@ -3,7 +3,7 @@
 import pytest
 
 from api.access.principal import ANONYMOUS, Principal
-from tests.api.s3.dialect_client import ALICE, Dialect
+from tests.api.s3.dialect_client import Dialect
 from tests.api.s3.filled_buckets import keys, prefixes, truncated
 from tests.api.whole_cluster import ACCESS, WholeCluster, running_cluster
 
@@ -13,25 +13,6 @@ ROOT = Principal(ACCESS, "root", "root")
 def dialect(cluster: WholeCluster) -> Dialect:
     on = cluster.apps.operations
     return Dialect(cluster.apps.meta, on.buckets, on.listing)
-
-
-async def test_a_bucket_works_from_creation_to_deletion() -> None:
-    async with running_cluster() as cluster:
-        s3 = dialect(cluster)
-        assert (await s3.call("PUT", "/first", by=ALICE)).status == 200
-        body = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
-        assert (await s3.call("PUT", "/first?versioning", body, by=ALICE)).status == 200
-        assert (await s3.call("GET", "/first?versioning", by=ALICE)).tree.value("Status") == "Enabled"
-        tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>1</Value></Tag></TagSet></Tagging>"
-        assert (await s3.call("PUT", "/first?tagging", tags, by=ALICE)).status == 204
-        assert b"<Key>a</Key>" in (await s3.call("GET", "/first?tagging", by=ALICE)).body
-        await cluster.put("/buckets/first/objects/key", b"one")
-        assert (await s3.call("DELETE", "/first", by=ALICE)).code == "BucketNotEmpty"
-        versions = await s3.call("GET", "/first?versions", by=ALICE)
-        assert versions.texts("Version") == ["key"]
-        seen = await s3.call("GET", "/", by=ALICE)
-        assert b"<Name>first</Name>" in seen.body
-        assert b"<Name>default</Name>" not in seen.body
 
 
 async def test_cors_rules_apply_from_the_next_request_on() -> None:

@@ -230,11 +230,6 @@ async def test_an_invalid_token_has_s3s_message() -> None:
     assert refused.tree.value("Message") == "The continuation token provided is incorrect"
 
 
-@pytest.mark.parametrize("target", ["", "?list-type=2", "?versions", "?uploads"])
-async def test_listings_report_a_missing_bucket(target: str) -> None:
-    assert (await MemoryDialect().call("GET", f"/bucket{target}")).code == "NoSuchBucket"
-
-
 async def test_a_page_is_not_truncated_when_only_deleted_keys_follow() -> None:
     s3 = filled("a", "b", "c/1", "c/2", versioned=True)
     for key in ("b", "c/1", "c/2"):

@@ -18,27 +18,25 @@ async def attributes(s3: LocalDialect, target: str, selected: str = ALL, **more:
     return await s3.get(f"{target}{joiner}attributes", {"x-amz-object-attributes": selected, **headers})
 
 
-async def test_an_object_that_was_not_uploaded_in_parts_has_no_parts(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        stored = await s3.put("key", b"content", {"x-amz-checksum-crc32": crc32(b"content")})
-        found = await attributes(s3, "key")
-        assert found.status == 200
-        assert "last-modified" in found.headers
-        assert found.tree.name == "GetObjectAttributesResponse"
-        assert [node.name for node in found.tree.children] == ["ETag", "Checksum", "StorageClass", "ObjectSize"]
-        assert found.tree.value("ETag") == stored.headers["etag"].strip('"')
-        checksum = found.tree.find("Checksum")
-        assert checksum is not None
-        assert checksum.value("ChecksumCRC32") == crc32(b"content")
-        assert checksum.value("ChecksumType") == "FULL_OBJECT"
-        assert (found.tree.value("ObjectSize"), found.tree.value("StorageClass")) == ("7", "STANDARD")
+async def test_an_object_that_was_not_uploaded_in_parts_has_no_parts(s3: LocalDialect) -> None:
+    stored = await s3.put("key", b"content", {"x-amz-checksum-crc32": crc32(b"content")})
+    found = await attributes(s3, "key")
+    assert found.status == 200
+    assert "last-modified" in found.headers
+    assert found.tree.name == "GetObjectAttributesResponse"
+    assert [node.name for node in found.tree.children] == ["ETag", "Checksum", "StorageClass", "ObjectSize"]
+    assert found.tree.value("ETag") == stored.headers["etag"].strip('"')
+    checksum = found.tree.find("Checksum")
+    assert checksum is not None
+    assert checksum.value("ChecksumCRC32") == crc32(b"content")
+    assert checksum.value("ChecksumType") == "FULL_OBJECT"
+    assert (found.tree.value("ObjectSize"), found.tree.value("StorageClass")) == ("7", "STANDARD")
 
 
-async def test_only_selected_attributes_are_returned(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", b"content")
-        found = await attributes(s3, "key", "ObjectSize, ETag")
-        assert [node.name for node in found.tree.children] == ["ETag", "ObjectSize"]
+async def test_only_selected_attributes_are_returned(s3: LocalDialect) -> None:
+    await s3.put("key", b"content")
+    found = await attributes(s3, "key", "ObjectSize, ETag")
+    assert [node.name for node in found.tree.children] == ["ETag", "ObjectSize"]
 
 
 def parts_of(answer: HttpResponse) -> xml.Node:
@@ -51,7 +49,10 @@ async def test_parts_are_returned_in_pages(tmp_path: Path) -> None:
     parts = [bytes([number]) * 1000 for number in range(5)]
     async with running_dialect(tmp_path) as s3:
         await s3.upload("key", *parts, headers={"x-amz-checksum-algorithm": "CRC32"})
-        whole = parts_of(await attributes(s3, "key"))
+        found = await attributes(s3, "key")
+        composite = crc32(b"".join(base64.b64decode(crc32(part)) for part in parts))  # without the number of parts
+        assert [found.value("Checksum", name) for name in ("ChecksumCRC32", "ChecksumType")] == [composite, "COMPOSITE"]
+        whole = parts_of(found)
         assert (whole.value("PartsCount"), whole.value("IsTruncated")) == ("5", "false")
         assert [part.value("ChecksumCRC32") for part in whole.all("Part")] == [crc32(part) for part in parts]
         assert [part.value("Size") for part in whole.all("Part")] == ["1000"] * 5
@@ -65,28 +66,15 @@ async def test_parts_are_returned_in_pages(tmp_path: Path) -> None:
         assert (seen, truncated) == (["1", "2", "3", "4", "5"], "false")
 
 
-async def test_a_composite_checksum_has_no_number_of_parts_here(tmp_path: Path) -> None:
-    parts = [bytes([number]) * 1000 for number in range(3)]
-    async with running_dialect(tmp_path) as s3:
-        await s3.upload("key", *parts, headers={"x-amz-checksum-algorithm": "CRC32"})
-        composite = crc32(b"".join(base64.b64decode(crc32(part)) for part in parts))
-        head = await s3.head("key", {"x-amz-checksum-mode": "ENABLED"})
-        assert head.headers["x-amz-checksum-crc32"] == f"{composite}-3"
-        checksum = (await attributes(s3, "key")).tree.find("Checksum")
-        assert checksum is not None
-        assert (checksum.value("ChecksumCRC32"), checksum.value("ChecksumType")) == (composite, "COMPOSITE")
-
-
-async def test_versions_have_attributes_and_delete_markers_have_none(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        first = (await s3.put("key", b"1")).headers["x-amz-version-id"]
-        await s3.put("key", b"22")
-        found = await attributes(s3, f"key?versionId={first}")
-        assert (found.tree.value("ObjectSize"), found.headers["x-amz-version-id"]) == ("1", first)
-        marker = (await s3.delete("key")).headers["x-amz-version-id"]
-        assert (await attributes(s3, "key")).code == "NoSuchKey"
-        assert (await attributes(s3, f"key?versionId={marker}")).code == "MethodNotAllowed"
+async def test_versions_have_attributes_and_delete_markers_have_none(s3: LocalDialect) -> None:
+    await s3.versioning()
+    first = (await s3.put("key", b"1")).headers["x-amz-version-id"]
+    await s3.put("key", b"22")
+    found = await attributes(s3, f"key?versionId={first}")
+    assert (found.tree.value("ObjectSize"), found.headers["x-amz-version-id"]) == ("1", first)
+    marker = (await s3.delete("key")).headers["x-amz-version-id"]
+    assert (await attributes(s3, "key")).code == "NoSuchKey"
+    assert (await attributes(s3, f"key?versionId={marker}")).code == "MethodNotAllowed"
 
 
 @pytest.mark.parametrize(
@@ -102,7 +90,6 @@ async def test_versions_have_attributes_and_delete_markers_have_none(tmp_path: P
         ("ObjectParts", {"x_amz_part_number_marker": "x"}, "InvalidArgument"),
     ],
 )
-async def test_invalid_attributes_are_refused(tmp_path: Path, selected: str, more: dict[str, str], code: str) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", b"1")
-        assert (await attributes(s3, "key", selected, **more)).code == code
+async def test_invalid_attributes_are_refused(s3: LocalDialect, selected: str, more: dict[str, str], code: str) -> None:
+    await s3.put("key", b"1")
+    assert (await attributes(s3, "key", selected, **more)).code == code

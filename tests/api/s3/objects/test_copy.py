@@ -43,37 +43,38 @@ async def test_a_copy_shares_the_data_and_has_the_metadata_of_its_source(tmp_pat
             assert found.headers["x-amz-tagging-count"] == "1"
 
 
-async def test_directives_replace_metadata_and_tags(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", DATA, {"content-type": "text/plain", "x-amz-meta-a": "1", "x-amz-tagging": "t=1"})
-        await copy(s3, "bucket/key", x_amz_meta_b="2", x_amz_tagging="u=1", content_type="text/html")
-        kept = (await s3.head("copy")).headers
-        assert (kept["content-type"], kept["x-amz-meta-a"]) == ("text/plain", "1")
-        assert "x-amz-meta-b" not in kept
-        assert b"<Key>t</Key>" in (await s3.get("copy?tagging")).body
-        await copy(s3, "bucket/key", x_amz_meta_b="2", x_amz_metadata_directive="REPLACE")
-        replaced = (await s3.head("copy")).headers
-        assert (replaced["content-type"], replaced["x-amz-meta-b"]) == ("binary/octet-stream", "2")
-        assert "x-amz-meta-a" not in replaced
-        assert b"<Key>t</Key>" in (await s3.get("copy?tagging")).body
-        await copy(s3, "bucket/key", x_amz_tagging="u=1", x_amz_tagging_directive="REPLACE")
-        assert b"<Key>u</Key>" in (await s3.get("copy?tagging")).body
-        await copy(s3, "bucket/key", x_amz_tagging_directive="REPLACE")
-        assert b"<Key>" not in (await s3.get("copy?tagging")).body
+async def test_directives_replace_metadata_and_tags(s3: LocalDialect) -> None:
+    await s3.put(
+        "key", DATA, {"content-type": "text/plain", "expires": "0", "x-amz-meta-a": "1", "x-amz-tagging": "t=1"}
+    )
+    await copy(s3, "bucket/key", x_amz_meta_b="2", x_amz_tagging="u=1", content_type="text/html")
+    kept = (await s3.head("copy")).headers
+    assert (kept["content-type"], kept["x-amz-meta-a"]) == ("text/plain", "1")
+    assert "x-amz-meta-b" not in kept
+    assert b"<Key>t</Key>" in (await s3.get("copy?tagging")).body
+    await copy(s3, "bucket/key", x_amz_meta_b="2", x_amz_metadata_directive="REPLACE")
+    replaced = (await s3.head("copy")).headers
+    assert (replaced["content-type"], replaced["x-amz-meta-b"]) == ("binary/octet-stream", "2")
+    assert not {"x-amz-meta-a", "expires"} & replaced.keys()
+    assert b"<Key>t</Key>" in (await s3.get("copy?tagging")).body
+    await copy(s3, "bucket/key", x_amz_tagging="u=1", x_amz_tagging_directive="REPLACE")
+    assert b"<Key>u</Key>" in (await s3.get("copy?tagging")).body
+    await copy(s3, "bucket/key", x_amz_tagging_directive="REPLACE")
+    assert b"<Key>" not in (await s3.get("copy?tagging")).body
+    assert (await s3.head("copy")).headers.items() >= {"expires": "0", "x-amz-meta-a": "1"}.items()
 
 
-async def test_the_redirect_location_is_not_copied(tmp_path: Path) -> None:
+async def test_the_redirect_location_is_not_copied(s3: LocalDialect) -> None:
     redirect = "x-amz-website-redirect-location"
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", DATA, {redirect: "/old", "cache-control": "no-store", "x-amz-meta-a": "1"})
-        assert (await s3.head("key")).headers[redirect] == "/old"
-        await copy(s3, "bucket/key")
-        headers = (await s3.head("copy")).headers
-        assert redirect not in headers
-        assert (headers["cache-control"], headers["x-amz-meta-a"]) == ("no-store", "1")
-        await copy(s3, "bucket/key", x_amz_website_redirect_location="/new")
-        headers = (await s3.head("copy")).headers
-        assert (headers[redirect], headers["cache-control"]) == ("/new", "no-store")
+    await s3.put("key", DATA, {redirect: "/old", "cache-control": "no-store", "x-amz-meta-a": "1"})
+    assert (await s3.head("key")).headers[redirect] == "/old"
+    await copy(s3, "bucket/key")
+    headers = (await s3.head("copy")).headers
+    assert redirect not in headers
+    assert (headers["cache-control"], headers["x-amz-meta-a"]) == ("no-store", "1")
+    await copy(s3, "bucket/key", x_amz_website_redirect_location="/new")
+    headers = (await s3.head("copy")).headers
+    assert (headers[redirect], headers["cache-control"]) == ("/new", "no-store")
 
 
 async def test_a_copy_onto_itself_must_change_something(tmp_path: Path) -> None:
@@ -96,30 +97,29 @@ async def test_a_copy_onto_itself_must_change_something(tmp_path: Path) -> None:
         assert (found.body, found.headers["x-amz-meta-a"]) == (BIG, "2")
 
 
-async def test_a_version_can_be_copied_onto_its_own_key(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        ids = [(await s3.put("key", data)).headers["x-amz-version-id"] for data in (b"1", b"2")]
-        copied = await copy(s3, f"bucket/key?versionId={ids[0]}")
-        assert copied.headers["x-amz-copy-source-version-id"] == ids[0]
-        assert copied.headers["x-amz-version-id"] not in ids
-        assert (await s3.get("copy")).body == b"1"
-        back = await copy(s3, f"bucket/key?versionId={ids[0]}", "key")
-        assert back.status == 200
-        assert (await s3.get("key")).body == b"1"
-        assert (await s3.get(f"key?versionId={ids[1]}")).body == b"2"
-        now = await copy(s3, "bucket/key", "other")
-        assert now.headers["x-amz-copy-source-version-id"] == back.headers["x-amz-version-id"]
+async def test_a_version_can_be_copied_onto_its_own_key(s3: LocalDialect) -> None:
+    await s3.versioning()
+    ids = [(await s3.put("key", data)).headers["x-amz-version-id"] for data in (b"1", b"2")]
+    copied = await copy(s3, f"bucket/key?versionId={ids[0]}")
+    assert copied.headers["x-amz-copy-source-version-id"] == ids[0]
+    assert copied.headers["x-amz-version-id"] not in ids
+    assert (await s3.get(f"copy?versionId={copied.headers['x-amz-version-id']}")).body == b"1"
+    back = await copy(s3, f"bucket/key?versionId={ids[0]}", "key")
+    assert back.status == 200
+    assert (await s3.get("key")).body == b"1"
+    assert (await s3.get(f"key?versionId={ids[1]}")).body == b"2"
+    now = await copy(s3, "bucket/key", "other")
+    assert now.headers["x-amz-copy-source-version-id"] == back.headers["x-amz-version-id"]
 
 
-async def test_a_delete_marker_cannot_be_copied(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        await s3.put("key", DATA)
-        marker = (await s3.delete("key")).headers["x-amz-version-id"]
-        assert (await copy(s3, "bucket/key")).code == "NoSuchKey"
-        assert (await copy(s3, f"bucket/key?versionId={marker}")).code == "InvalidRequest"
-        assert (await copy(s3, "bucket/key?versionId=00000000000000ff")).code == "NoSuchVersion"
+async def test_a_delete_marker_cannot_be_copied(s3: LocalDialect) -> None:
+    await s3.versioning()
+    await s3.put("key", DATA)
+    marker = (await s3.delete("key")).headers["x-amz-version-id"]
+    assert (await copy(s3, "bucket/key")).code == "NoSuchKey"
+    assert (await copy(s3, f"bucket/key?versionId={marker}")).code == "InvalidRequest"
+    assert (await copy(s3, "bucket/key?versionId=00000000000000ff")).code == "NoSuchVersion"
+    assert (await s3.get("copy")).code == "NoSuchKey"
 
 
 @pytest.mark.parametrize(
@@ -137,26 +137,23 @@ async def test_a_delete_marker_cannot_be_copied(tmp_path: Path) -> None:
         ({"if-none-match": "ETAG", "if-modified-since": LONG_AGO}, 412),
     ],
 )
-async def test_conditions_on_the_source(tmp_path: Path, conditions: dict[str, str], status: int) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        etag = (await s3.put("key", DATA)).headers["etag"]
-        named = {
-            "x_amz_copy_source_" + name.replace("-", "_"): value.replace("ETAG", etag)
-            for name, value in conditions.items()
-        }
-        copied = await copy(s3, "bucket/key", **named)
-        assert (copied.status, copied.code) == (status, "PreconditionFailed" if status == 412 else "")
-        assert (await s3.get("copy")).status == (200 if status == 200 else 404)
+async def test_conditions_on_the_source(s3: LocalDialect, conditions: dict[str, str], status: int) -> None:
+    etag = (await s3.put("key", DATA)).headers["etag"]
+    named = {
+        "x_amz_copy_source_" + name.replace("-", "_"): value.replace("ETAG", etag) for name, value in conditions.items()
+    }
+    copied = await copy(s3, "bucket/key", **named)
+    assert (copied.status, copied.code) == (status, "PreconditionFailed" if status == 412 else "")
+    assert (await s3.get("copy")).status == (200 if status == 200 else 404)
 
 
-async def test_conditions_on_the_target(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        etag = (await s3.put("key", DATA)).headers["etag"]
-        assert (await copy(s3, "bucket/key", if_match=etag)).code == "NoSuchKey"
-        assert (await copy(s3, "bucket/key", if_none_match="*")).status == 200
-        assert (await copy(s3, "bucket/key", if_none_match="*")).code == "PreconditionFailed"
-        assert (await copy(s3, "bucket/key", if_match='"other"')).code == "PreconditionFailed"
-        assert (await copy(s3, "bucket/key", if_match=etag)).status == 200
+async def test_conditions_on_the_target(s3: LocalDialect) -> None:
+    etag = (await s3.put("key", DATA)).headers["etag"]
+    assert (await copy(s3, "bucket/key", if_match=etag)).code == "NoSuchKey"
+    assert (await copy(s3, "bucket/key", if_none_match="*")).status == 200
+    assert (await copy(s3, "bucket/key", if_none_match="*")).code == "PreconditionFailed"
+    assert (await copy(s3, "bucket/key", if_match='"other"')).code == "PreconditionFailed"
+    assert (await copy(s3, "bucket/key", if_match=etag)).status == 200
 
 
 async def test_another_checksum_is_computed_from_the_data_of_the_source(tmp_path: Path) -> None:
@@ -171,25 +168,12 @@ async def test_another_checksum_is_computed_from_the_data_of_the_source(tmp_path
         assert (await s3.get("copy")).body == part + BIG
 
 
-async def test_the_caller_must_be_allowed_to_read_the_source(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        for user, bucket in ((ALICE, "alice"), (BOB, "bobs")):
-            assert (await s3.call("PUT", f"/{bucket}", by=user)).status == 200
-            assert (await s3.call("PUT", f"/{bucket}/key", DATA, by=user)).status == 200
-        for source in ("bobs/key", "bobs/key?versionId=null", "bobs/missing"):
-            denied = await s3.call("PUT", "/alice/copy", headers={"x-amz-copy-source": source}, by=ALICE)
-            assert (denied.status, denied.code) == (403, "AccessDenied")
-        own = await s3.call("PUT", "/alice/copy", headers={"x-amz-copy-source": "alice/key"}, by=ALICE)
-        assert own.status == 200
-
-
-async def test_the_expected_owner_of_the_source_is_checked(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.call("PUT", "/alice", by=ALICE)
-        await s3.call("PUT", "/alice/key", DATA, by=ALICE)
-        assert (await copy(s3, "alice/key", x_amz_source_expected_bucket_owner=ALICE.name)).status == 200
-        other = await copy(s3, "alice/key", x_amz_source_expected_bucket_owner=BOB.name)
-        assert other.code == "AccessDenied"
+async def test_the_expected_owner_of_the_source_is_checked(s3: LocalDialect) -> None:
+    await s3.call("PUT", "/alice", by=ALICE)
+    await s3.call("PUT", "/alice/key", DATA, by=ALICE)
+    assert (await copy(s3, "alice/key", x_amz_source_expected_bucket_owner=ALICE.name)).status == 200
+    other = await copy(s3, "alice/key", x_amz_source_expected_bucket_owner=BOB.name)
+    assert other.code == "AccessDenied"
 
 
 async def test_a_source_over_the_size_limit_is_refused(tmp_path: Path) -> None:
@@ -202,31 +186,29 @@ async def test_a_source_over_the_size_limit_is_refused(tmp_path: Path) -> None:
         assert (await copy(s3, "bucket/key")).status == 200
 
 
-async def test_a_retried_copy_returns_the_first_result_after_the_source_was_deleted(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        await s3.put("key", DATA)
-        first = await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")
-        await s3.delete("key")
-        again = await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")
-        assert again.headers["x-amz-version-id"] == first.headers["x-amz-version-id"]
+async def test_a_retried_copy_returns_the_first_result_after_the_source_was_deleted(s3: LocalDialect) -> None:
+    await s3.versioning()
+    await s3.put("key", DATA)
+    first = await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")
+    await s3.delete("key")
+    again = await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")
+    assert again.headers["x-amz-version-id"] == first.headers["x-amz-version-id"]
 
 
-async def test_a_source_that_changes_during_the_copy_is_copied_consistently(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", b"1", {"x-amz-meta-a": "1", "x-amz-website-redirect-location": "/1"})
-        changed = False
+async def test_a_source_that_changes_during_the_copy_is_copied_consistently(s3: LocalDialect) -> None:
+    await s3.put("key", b"1", {"x-amz-meta-a": "1", "x-amz-website-redirect-location": "/1"})
+    changed = False
 
-        async def change(command: Command | Query) -> None:
-            nonlocal changed
-            if isinstance(command, CopyObject) and not changed:
-                changed = True
-                await s3.put("key", b"2", {"x-amz-meta-a": "2", "x-amz-website-redirect-location": "/2"})
+    async def change(command: Command | Query) -> None:
+        nonlocal changed
+        if isinstance(command, CopyObject) and not changed:
+            changed = True
+            await s3.put("key", b"2", {"x-amz-meta-a": "2", "x-amz-website-redirect-location": "/2"})
 
-        s3.do.meta.before = change
-        assert (await copy(s3, "bucket/key")).status == 200
-        found = await s3.get("copy")
-        assert (found.body, found.headers["x-amz-meta-a"]) == (b"2", "2")
+    s3.do.meta.before = change
+    assert (await copy(s3, "bucket/key")).status == 200
+    found = await s3.get("copy")
+    assert (found.body, found.headers["x-amz-meta-a"]) == (b"2", "2")
 
 
 @pytest.mark.parametrize(
@@ -243,12 +225,11 @@ async def test_a_source_that_changes_during_the_copy_is_copied_consistently(tmp_
     ],
 )
 async def test_invalid_and_unsupported_headers_of_copies_are_refused(
-    tmp_path: Path, headers: dict[str, str], code: str
+    s3: LocalDialect, headers: dict[str, str], code: str
 ) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", DATA)
-        assert (await copy(s3, "bucket/key", **headers)).code == code
-        assert (await s3.get("copy")).code == "NoSuchKey"
+    await s3.put("key", DATA)
+    assert (await copy(s3, "bucket/key", **headers)).code == code
+    assert (await s3.get("copy")).code == "NoSuchKey"
 
 
 @pytest.mark.parametrize(
@@ -264,6 +245,5 @@ async def test_invalid_and_unsupported_headers_of_copies_are_refused(
         ("bucket/" + "x" * 8192, "KeyTooLongError"),
     ],
 )
-async def test_an_invalid_or_missing_source_is_refused(tmp_path: Path, source: str, code: str) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        assert (await copy(s3, source)).code == code
+async def test_an_invalid_or_missing_source_is_refused(s3: LocalDialect, source: str, code: str) -> None:
+    assert (await copy(s3, source)).code == code

@@ -16,7 +16,7 @@ from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.buckets import SetBucketSetting
 from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, SetTags
 from metaraft.protocol.iam.model import BUCKET_POLICY
-from tests.api.s3.dialect_client import ALICE, BOB, ROOT
+from tests.api.s3.dialect_client import ROOT
 from tests.api.s3.local_dialect import LocalDialect, crc32, md5, running_dialect
 from tests.http_response import HttpResponse
 from tests.metaraft.metadata import put
@@ -39,62 +39,57 @@ async def delete(
     return await s3.call("POST", f"/{bucket}?delete", body, headers, by=by)
 
 
-async def test_all_keys_are_reported_as_deleted_even_missing_ones(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        for key in ("a", "b", "kept"):
-            await s3.put(key, key)
-        for _ in range(2):
-            found = await delete(s3, document([entry("a"), entry("b"), entry("missing")]))
-            assert found.status == 200
-            assert found.tree.name == "DeleteResult"
-            assert found.texts("Deleted") == ["a", "b", "missing"]
-            assert found.texts("Error") == []
-        assert (await s3.get("a")).status == 404
-        assert (await s3.get("kept")).status == 200
+async def test_all_keys_are_reported_as_deleted_even_missing_ones(s3: LocalDialect) -> None:
+    for key in ("a", "b", "kept"):
+        await s3.put(key, key)
+    for _ in range(2):
+        found = await delete(s3, document([entry("a"), entry("b"), entry("missing")]))
+        assert found.status == 200
+        assert found.tree.name == "DeleteResult"
+        assert found.texts("Deleted") == ["a", "b", "missing"]
+        assert found.texts("Error") == []
+    assert (await s3.get("a")).status == 404
+    assert (await s3.get("kept")).status == 200
 
 
-async def test_quiet_mode_returns_only_errors(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("a", "a")
-        found = await delete(s3, document([entry("a"), entry("b", VersionId="nonsense")], quiet="true"))
-        assert found.texts("Deleted") == []
-        assert found.texts("Error", "Code") == ["NoSuchVersion"]
-        assert found.texts("Error", "VersionId") == ["nonsense"]
+async def test_quiet_mode_returns_only_errors(s3: LocalDialect) -> None:
+    await s3.put("a", "a")
+    found = await delete(s3, document([entry("a"), entry("b", VersionId="nonsense")], quiet="true"))
+    assert found.texts("Deleted") == []
+    assert found.texts("Error", "Code") == ["NoSuchVersion"]
+    assert found.texts("Error", "VersionId") == ["nonsense"]
 
 
 @pytest.mark.parametrize("inner", ["<VersionId/>", "<VersionId> </VersionId>", "<IfNewerThan>1</IfNewerThan>"])
-async def test_an_ambiguous_entry_deletes_nothing(tmp_path: Path, inner: str) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("a", "a")
-        found = await delete(s3, document([f"<Object><Key>a</Key>{inner}</Object>"]))
-        assert (found.code or found.texts("Error", "Code")) in ("MalformedXML", ["NoSuchVersion"])
-        assert (await s3.get("a")).status == 200
+async def test_an_ambiguous_entry_deletes_nothing(s3: LocalDialect, inner: str) -> None:
+    await s3.put("a", "a")
+    found = await delete(s3, document([f"<Object><Key>a</Key>{inner}</Object>"]))
+    assert (found.code or found.texts("Error", "Code")) in ("MalformedXML", ["NoSuchVersion"])
+    assert (await s3.get("a")).status == 200
 
 
-async def test_deleted_versions_and_delete_markers_are_reported(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        first = (await s3.put("key", "1")).headers["x-amz-version-id"]
-        deleted = (await delete(s3, document([entry("key")]))).tree.find("Deleted")
-        assert deleted is not None
-        marker = deleted.value("DeleteMarkerVersionId") or ""
-        assert (deleted.value("DeleteMarker"), deleted.value("VersionId")) == ("true", None)
-        found = await delete(s3, document([entry("key", VersionId=marker), entry("key", VersionId=first)]))
-        marker_entry, version = found.tree.all("Deleted")
-        assert (marker_entry.value("VersionId"), marker_entry.value("DeleteMarker")) == (marker, "true")
-        assert marker_entry.value("DeleteMarkerVersionId") == marker
-        assert (version.value("VersionId"), version.value("DeleteMarker")) == (first, None)
-        assert (await s3.get(f"key?versionId={first}")).code in ("NoSuchVersion", "NoSuchKey")
+async def test_deleted_versions_and_delete_markers_are_reported(s3: LocalDialect) -> None:
+    await s3.versioning()
+    first = (await s3.put("key", "1")).headers["x-amz-version-id"]
+    deleted = (await delete(s3, document([entry("key")]))).tree.find("Deleted")
+    assert deleted is not None
+    marker = deleted.value("DeleteMarkerVersionId") or ""
+    assert (deleted.value("DeleteMarker"), deleted.value("VersionId")) == ("true", None)
+    found = await delete(s3, document([entry("key", VersionId=marker), entry("key", VersionId=first)]))
+    marker_entry, version = found.tree.all("Deleted")
+    assert (marker_entry.value("VersionId"), marker_entry.value("DeleteMarker")) == (marker, "true")
+    assert marker_entry.value("DeleteMarkerVersionId") == marker
+    assert (version.value("VersionId"), version.value("DeleteMarker")) == (first, None)
+    assert (await s3.get(f"key?versionId={first}")).code in ("NoSuchVersion", "NoSuchKey")
 
 
-async def test_a_duplicate_entry_is_deleted_once(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        await s3.put("key", "1")
-        found = await delete(s3, document([entry("key"), entry("other"), entry("key")]))
-        assert found.texts("Deleted") == ["key", "other", "key"]
-        markers = found.texts("Deleted", "DeleteMarkerVersionId")
-        assert (markers[0], len(set(markers))) == (markers[2], 2)
+async def test_a_duplicate_entry_is_deleted_once(s3: LocalDialect) -> None:
+    await s3.versioning()
+    await s3.put("key", "1")
+    found = await delete(s3, document([entry("key"), entry("other"), entry("key")]))
+    assert found.texts("Deleted") == ["key", "other", "key"]
+    markers = found.texts("Deleted", "DeleteMarkerVersionId")
+    assert (markers[0], len(set(markers))) == (markers[2], 2)
 
 
 async def test_single_commits_delete_the_entries_of_one_key_in_order(tmp_path: Path) -> None:
@@ -143,15 +138,7 @@ async def test_each_entry_can_have_conditions(tmp_path: Path, level: int) -> Non
             ("e", "InvalidArgument"),
             ("f", "InvalidArgument"),
         ]
-
-
-async def test_a_condition_can_have_a_time_in_iso_8601_or_an_http_date(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        for key in ("a", "b"):
-            await s3.put(key, key)
-        iso, http = "2023-11-14T22:13:20.000Z", (await s3.head("a")).headers["last-modified"]
-        found = await delete(s3, document([entry("a", LastModifiedTime=iso), entry("b", LastModifiedTime=http)]))
-        assert found.texts("Deleted") == ["a", "b"]
+        assert found.texts("Error", "Message")[0] == "At least one of the pre-conditions you specified did not hold"
 
 
 async def test_single_commits_delete_1000_keys_with_limited_concurrency(tmp_path: Path) -> None:
@@ -192,55 +179,40 @@ async def test_single_commits_delete_1000_keys_with_limited_concurrency(tmp_path
         ("<Delete><Object><Key>\ufffe</Key></Object></Delete>", "MalformedXML"),
     ],
 )
-async def test_an_invalid_document_deletes_nothing(tmp_path: Path, body: str, code: str) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("a", "a")
-        assert (await delete(s3, body)).code == code
-        assert (await s3.get("a")).status == 200
+async def test_an_invalid_document_deletes_nothing(s3: LocalDialect, body: str, code: str) -> None:
+    await s3.put("a", "a")
+    assert (await delete(s3, body)).code == code
+    assert (await s3.get("a")).status == 200
 
 
-async def test_invalid_keys_are_refused_individually(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("a", "a")
-        found = await delete(s3, document([entry(""), entry("x" * 1025), entry("a")]))
-        assert found.texts("Error", "Code") == ["UserKeyMustBeSpecified", "KeyTooLongError"]
-        assert found.texts("Deleted") == ["a"]
+async def test_invalid_keys_are_refused_individually(s3: LocalDialect) -> None:
+    await s3.put("a", "a")
+    found = await delete(s3, document([entry(""), entry("x" * 1025), entry("a")]))
+    assert found.texts("Error", "Code") == ["UserKeyMustBeSpecified", "KeyTooLongError"]
+    assert found.texts("Deleted") == ["a"]
 
 
-async def test_the_body_needs_a_correct_digest(tmp_path: Path) -> None:
+async def test_the_body_needs_a_correct_digest(s3: LocalDialect) -> None:
     body = document([entry("a")])
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("a", "a")
-        bare = await s3.call("POST", "/bucket?delete", body)
-        assert (bare.status, bare.code) == (400, "InvalidRequest")
-        assert bare.tree.value("Message") == "Missing required header for this request: Content-MD5"
-        for headers, code in (
-            ({"content-md5": md5(b"other")}, "BadDigest"),
-            ({"content-md5": "x"}, "InvalidDigest"),
-            ({"x-amz-checksum-crc32": crc32(b"other")}, "BadDigest"),
-            ({"x-amz-checksum-crc32": "x"}, "InvalidRequest"),
-        ):
-            assert (await s3.call("POST", "/bucket?delete", body, headers)).code == code
-        assert (await s3.get("a")).status == 200
-        right = await s3.call("POST", "/bucket?delete", body, {"x-amz-checksum-crc32": crc32(body.encode())})
-        assert right.texts("Deleted") == ["a"]
+    await s3.put("a", "a")
+    bare = await s3.call("POST", "/bucket?delete", body)
+    assert (bare.status, bare.code) == (400, "InvalidRequest")
+    assert bare.tree.value("Message") == "Missing required header for this request: Content-MD5"
+    for headers, code in (
+        ({"content-md5": md5(b"other")}, "BadDigest"),
+        ({"content-md5": "x"}, "InvalidDigest"),
+        ({"x-amz-checksum-crc32": crc32(b"other")}, "BadDigest"),
+        ({"x-amz-checksum-crc32": "x"}, "InvalidRequest"),
+    ):
+        assert (await s3.call("POST", "/bucket?delete", body, headers)).code == code
+    assert (await s3.get("a")).status == 200
+    right = await s3.call("POST", "/bucket?delete", body, {"x-amz-checksum-crc32": crc32(body.encode())})
+    assert right.texts("Deleted") == ["a"]
 
 
-async def test_a_body_over_the_size_limit_is_not_read(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        answer = await s3.call("POST", "/bucket?delete", "", {"content-md5": md5(b"")}, length=8 * 2**20 + 1)
-        assert answer.code == "MaxMessageLengthExceeded"
-
-
-async def test_a_caller_without_permission_deletes_nothing(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.call("PUT", "/alice", by=ALICE)
-        await s3.call("PUT", "/alice/key", "x", by=ALICE)
-        assert (await delete(s3, document([entry("key")]), "alice", BOB)).code == "AccessDenied"
-        assert (await s3.call("GET", "/alice/key", by=ALICE)).status == 200
-        assert (await delete(s3, document([entry("key")]), "alice", ALICE)).texts("Deleted") == ["key"]
-        missing = await delete(s3, document([entry("key")]), "missing")
-        assert (missing.status, missing.code) == (404, "NoSuchBucket")
+async def test_a_body_over_the_size_limit_is_not_read(s3: LocalDialect) -> None:
+    answer = await s3.call("POST", "/bucket?delete", "", {"content-md5": md5(b"")}, length=8 * 2**20 + 1)
+    assert answer.code == "MaxMessageLengthExceeded"
 
 
 # ---- commits
@@ -264,24 +236,22 @@ def allow_anybody(resource: str, **more: object) -> SetBucketSetting:
 
 @pytest.mark.parametrize("keys", [1, 1000])
 @pytest.mark.exhaustive
-async def test_1000_versions_take_four_commits(tmp_path: Path, keys: int) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        names = [f"key-{number % keys}" for number in range(1000)]
-        ids = [s3.do.meta.state.do(put(name, bucket="bucket")).stored_id for name in names]
-        found = await delete(s3, document(entry(name, VersionId=one) for name, one in zip(names, ids, strict=True)))
-        assert found.texts("Deleted", "VersionId") == ids
-        assert deletes(s3) == [DeleteObjects] * 4
-        assert await versions_left(s3) == ([], [])
+async def test_1000_versions_take_four_commits(s3: LocalDialect, keys: int) -> None:
+    await s3.versioning()
+    names = [f"key-{number % keys}" for number in range(1000)]
+    ids = [s3.do.meta.state.do(put(name, bucket="bucket")).stored_id for name in names]
+    found = await delete(s3, document(entry(name, VersionId=one) for name, one in zip(names, ids, strict=True)))
+    assert found.texts("Deleted", "VersionId") == ids
+    assert deletes(s3) == [DeleteObjects] * 4
+    assert await versions_left(s3) == ([], [])
 
 
-async def test_a_command_deletes_the_entries_of_one_key_in_order(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        first, second = (await s3.put("key", "1")).headers, (await s3.put("key", "2")).headers
-        entries = [entry("key", VersionId=second["x-amz-version-id"]), entry("key", ETag=first["etag"])]
-        assert (await delete(s3, document(entries))).texts("Deleted") == ["key", "key"]
-        assert await versions_left(s3) == (["key"], ["key"])
+async def test_a_command_deletes_the_entries_of_one_key_in_order(s3: LocalDialect) -> None:
+    await s3.versioning()
+    first, second = (await s3.put("key", "1")).headers, (await s3.put("key", "2")).headers
+    entries = [entry("key", VersionId=second["x-amz-version-id"]), entry("key", ETag=first["etag"])]
+    assert (await delete(s3, document(entries))).texts("Deleted") == ["key", "key"]
+    assert await versions_left(s3) == (["key"], ["key"])
 
 
 @pytest.mark.parametrize("level", [2, 3])
@@ -306,45 +276,42 @@ async def test_a_transient_error_fails_the_request_and_its_retry_deletes_each_en
         assert await versions_left(s3) == ([], keys)
 
 
-async def test_a_retry_under_other_rules_deletes_no_entry_twice(tmp_path: Path) -> None:
+async def test_a_retry_under_other_rules_deletes_no_entry_twice(s3: LocalDialect) -> None:
     body = document([entry("a"), entry("b")])
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        s3.do.meta.state.do(allow_anybody("bucket/b"))
-        first = await delete(s3, body, by=ANONYMOUS, invocation="once")
-        assert (first.texts("Error", "Code"), first.texts("Deleted")) == (["AccessDenied"], ["b"])
-        s3.do.meta.state.do(allow_anybody("bucket/*"))
-        assert (await delete(s3, body, by=ANONYMOUS, invocation="once")).texts("Deleted") == ["a", "b"]
-        assert await versions_left(s3) == ([], ["a", "b"])
+    await s3.versioning()
+    s3.do.meta.state.do(allow_anybody("bucket/b"))
+    first = await delete(s3, body, by=ANONYMOUS, invocation="once")
+    assert (first.texts("Error", "Code"), first.texts("Deleted")) == (["AccessDenied"], ["b"])
+    s3.do.meta.state.do(allow_anybody("bucket/*"))
+    assert (await delete(s3, body, by=ANONYMOUS, invocation="once")).texts("Deleted") == ["a", "b"]
+    assert await versions_left(s3) == ([], ["a", "b"])
 
 
 @pytest.mark.parametrize("revoked", ["by the policy", "by a tag"])
-async def test_a_right_that_is_revoked_before_the_commit_refuses_only_its_entry(tmp_path: Path, revoked: str) -> None:
+async def test_a_right_that_is_revoked_before_the_commit_refuses_only_its_entry(s3: LocalDialect, revoked: str) -> None:
     old = {"StringEquals": {"s3:ExistingObjectTag/age": "old"}}
-    async with running_dialect(tmp_path, disks=False) as s3:
-        for key in ("a", "b"):
-            await s3.put(key, key, {"x-amz-tagging": "age=old"})
-        meta = s3.do.meta
-        meta.state.do(allow_anybody("bucket/*", Condition=old))
+    for key in ("a", "b"):
+        await s3.put(key, key, {"x-amz-tagging": "age=old"})
+    meta = s3.do.meta
+    meta.state.do(allow_anybody("bucket/*", Condition=old))
 
-        async def revoke(command: Command | Query) -> None:
-            if isinstance(command, DeleteObjects):
-                meta.state.do(SetTags("bucket", "a", {}) if revoked == "by a tag" else allow_anybody("bucket/b"))
+    async def revoke(command: Command | Query) -> None:
+        if isinstance(command, DeleteObjects):
+            meta.state.do(SetTags("bucket", "a", {}) if revoked == "by a tag" else allow_anybody("bucket/b"))
 
-        meta.before = revoke
-        found = await delete(s3, document([entry("a"), entry("b")]), by=ANONYMOUS)
-        assert (found.texts("Error"), found.texts("Error", "Code")) == (["a"], ["AccessDenied"])
-        assert await versions_left(s3) == (["a"], [])
-        assert DeleteObject not in deletes(s3)
+    meta.before = revoke
+    found = await delete(s3, document([entry("a"), entry("b")]), by=ANONYMOUS)
+    assert (found.texts("Error"), found.texts("Error", "Code")) == (["a"], ["AccessDenied"])
+    assert await versions_left(s3) == (["a"], [])
+    assert DeleteObject not in deletes(s3)
 
 
-async def test_entries_that_are_too_large_for_one_command_are_deleted_one_by_one(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        etag = (await s3.put("key-0", "a")).headers["etag"]
-        tags = ", ".join([etag] * 100)
-        found = await delete(s3, document(entry(f"key-{number}", ETag=tags) for number in range(250)))
-        assert (found.texts("Deleted"), set(found.texts("Error", "Code"))) == (["key-0"], {"NoSuchKey"})
-        assert deletes(s3) == [DeleteObjects, *[DeleteObject] * 250]
+async def test_entries_that_are_too_large_for_one_command_are_deleted_one_by_one(s3: LocalDialect) -> None:
+    etag = (await s3.put("key-0", "a")).headers["etag"]
+    tags = ", ".join([etag] * 100)
+    found = await delete(s3, document(entry(f"key-{number}", ETag=tags) for number in range(250)))
+    assert (found.texts("Deleted"), set(found.texts("Error", "Code"))) == (["key-0"], {"NoSuchKey"})
+    assert deletes(s3) == [DeleteObjects, *[DeleteObject] * 250]
 
 
 @pytest.mark.parametrize(("commit_s", "code"), [(STEPS_S_MAX / 20, ""), (STEPS_S_MAX / 5, "SlowDown")])

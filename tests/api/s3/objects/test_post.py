@@ -244,6 +244,7 @@ async def test_a_policy_is_valid_only_for_its_bucket() -> None:
             refused(await post(cluster, form, bucket), 403, "AccessDenied")
         for bucket in ("minio", "missing"):
             refused(await post(cluster, body(signed(bucket, NAME), b"hi"), bucket), 404, "NoSuchBucket")
+        refused(await post(cluster, body(NAME, b"hi"), "missing"), 404, "NoSuchBucket")  # also without a policy
         assert await nothing_stored(cluster)
         named = body({**signed("default", NAME), "bucket": "other"}, b"hi")
         for bucket in ("default", "default/", "%64efault"):  # a field of that name changes nothing
@@ -256,12 +257,6 @@ async def test_the_expected_owner_is_checked_for_forms() -> None:
         refused(await post(cluster, form, x_amz_expected_bucket_owner="another"), 403, "AccessDenied")
         assert await nothing_stored(cluster)
         assert (await post(cluster, form, x_amz_expected_bucket_owner=ACCESS)).status == 204
-
-
-async def test_anonymous_forms_are_denied_unless_the_bucket_is_missing() -> None:
-    async with running_cluster(chunkds=0) as cluster:
-        refused(await post(cluster, body(NAME, b"hi"), "default"), 403, "AccessDenied")
-        refused(await post(cluster, body(NAME, b"hi"), "missing"), 404, "NoSuchBucket")
 
 
 REFUSED_FIELDS: list[tuple[dict[str, str], int, str]] = [

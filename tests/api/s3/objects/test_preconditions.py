@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.s3.local_dialect import md5, running_dialect
+from tests.api.s3.local_dialect import LocalDialect, md5, running_dialect
 from tests.http_response import HttpResponse
 
 MESSAGE = "At least one of the pre-conditions you specified did not hold"
@@ -41,11 +41,12 @@ def filled_in(headers: dict[str, str], etag: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("headers", "header"), CONDITIONS)
-async def test_a_refused_read_names_the_failed_condition(tmp_path: Path, headers: dict[str, str], header: str) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", "1")
-        assert failed(await s3.get("key", headers)) == header
-        assert (await s3.head("key", headers)).status == 412
+async def test_a_refused_read_names_the_failed_condition(
+    s3: LocalDialect, headers: dict[str, str], header: str
+) -> None:
+    await s3.put("key", "1")
+    assert failed(await s3.get("key", headers)) == header
+    assert (await s3.head("key", headers)).status == 412
 
 
 @pytest.mark.parametrize("sender", [PLAIN, BY_AN_SDK])
@@ -96,21 +97,21 @@ async def test_a_refused_copy_names_the_failed_condition_on_its_source(
 
 
 @pytest.mark.parametrize("sender", [PLAIN, BY_AN_SDK])
-async def test_a_refused_copy_names_the_failed_condition_on_its_target(tmp_path: Path, sender: dict[str, str]) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        etag = (await s3.put("source", "1")).headers["etag"]
-        await s3.put("key", "2")
-        sent = {"x-amz-copy-source": "bucket/source", f"{OF_SOURCE}if-match": etag, "if-match": etag, **sender}
-        assert failed(await s3.call("PUT", "/bucket/key", "", sent)) == "If-Match"
+async def test_a_refused_copy_names_the_failed_condition_on_its_target(
+    s3: LocalDialect, sender: dict[str, str]
+) -> None:
+    etag = (await s3.put("source", "1")).headers["etag"]
+    await s3.put("key", "2")
+    sent = {"x-amz-copy-source": "bucket/source", f"{OF_SOURCE}if-match": etag, "if-match": etag, **sender}
+    assert failed(await s3.call("PUT", "/bucket/key", "", sent)) == "If-Match"
 
 
-async def test_a_refused_delete_names_the_condition_on_time_or_size(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("it has a name", "1")
-        target = "it%20has%20a%20name"
-        assert failed(await s3.delete(target, {"x-amz-if-match-size": "2"})) == "If-Match-Size"
-        other_time = {"x-amz-if-match-last-modified-time": LONG_AGO, "x-amz-if-match-size": "2"}
-        assert failed(await s3.delete(target, other_time)) == "If-Match-Last-Mod-Time"
+async def test_a_refused_delete_names_the_condition_on_time_or_size(s3: LocalDialect) -> None:
+    await s3.put("it has a name", "1")
+    target = "it%20has%20a%20name"
+    assert failed(await s3.delete(target, {"x-amz-if-match-size": "2"})) == "If-Match-Size"
+    other_time = {"x-amz-if-match-last-modified-time": LONG_AGO, "x-amz-if-match-size": "2"}
+    assert failed(await s3.delete(target, other_time)) == "If-Match-Last-Mod-Time"
 
 
 @pytest.mark.slow
@@ -135,27 +136,18 @@ async def test_if_match_on_a_missing_or_deleted_key_is_no_such_key(tmp_path: Pat
             assert many.texts("Error", "Code") == ["NoSuchKey"]
 
 
-async def test_if_match_of_a_delete_refers_to_the_selected_version(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.versioning()
-        first = (await s3.put("key", "1")).headers
-        await s3.put("key", "2")
-        named = f"key?versionId={first['x-amz-version-id']}"
-        assert failed(await s3.delete(named, {"if-match": '"x"'})) == "If-Match"
-        assert (await s3.delete(named, {"if-match": first["etag"]})).status == 204
-        assert failed(await s3.delete(named, {"if-match": first["etag"]})) == "If-Match"
-        assert (await s3.get("key")).body == b"2"
+async def test_if_match_of_a_delete_refers_to_the_selected_version(s3: LocalDialect) -> None:
+    await s3.versioning()
+    first = (await s3.put("key", "1")).headers
+    await s3.put("key", "2")
+    named = f"key?versionId={first['x-amz-version-id']}"
+    assert failed(await s3.delete(named, {"if-match": '"x"'})) == "If-Match"
+    assert (await s3.delete(named, {"if-match": first["etag"]})).status == 204
+    assert failed(await s3.delete(named, {"if-match": first["etag"]})) == "If-Match"
+    assert (await s3.get("key")).body == b"2"
 
 
-async def test_delete_objects_has_the_same_message(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        await s3.put("key", "1")
-        body = "<Delete><Object><Key>key</Key><ETag>x</ETag></Object></Delete>"
-        found = await s3.call("POST", "/bucket?delete", body, {"content-md5": md5(body.encode())})
-        assert (found.texts("Error", "Code"), found.texts("Error", "Message")) == (["PreconditionFailed"], [MESSAGE])
-
-
-async def test_a_post_without_a_form_names_the_failed_condition(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        condition = failed(await s3.call("POST", "/bucket", "x"))
+async def test_a_post_without_a_form_names_the_failed_condition(s3: LocalDialect) -> None:
+    for headers in ({}, {"content-type": "text/plain"}):
+        condition = failed(await s3.call("POST", "/bucket", "x", headers))
         assert condition == "Bucket POST must be of the enclosure-type multipart/form-data"

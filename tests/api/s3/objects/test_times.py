@@ -39,20 +39,19 @@ async def test_all_times_but_those_of_versions_are_the_whole_second_of_last_modi
         assert await returned_times(s3, "GET", "/bucket?versions") == [OF_VERSION] * 3
 
 
-async def test_a_returned_time_can_be_a_condition_of_a_delete(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
-        s3.do.meta.state.now_ms += 789
-        name = "x-amz-if-match-last-modified-time"
-        for key in "abcde":
-            await s3.put(key, key)
-        http = (await s3.head("a")).headers["last-modified"]
-        assert (await s3.delete("a", {name: "2023-11-14T22:13:21.000Z"})).status == 412
-        assert (await s3.delete("a", {name: RETURNED})).status == 204
-        assert (await s3.delete("b", {name: http})).status == 204
-        times = "".join(
-            f"<Object><Key>{key}</Key><LastModifiedTime>{last_modified}</LastModifiedTime></Object>"
-            for key, last_modified in (("c", RETURNED), ("d", http), ("e", OF_VERSION))
-        )
-        body = f"<Delete>{times}</Delete>"
-        found = await s3.call("POST", "/bucket?delete", body, {"content-md5": md5(body.encode())})
-        assert found.texts("Deleted") == ["c", "d", "e"]
+async def test_a_returned_time_can_be_a_condition_of_a_delete(s3: LocalDialect) -> None:
+    s3.do.meta.state.now_ms += 789
+    name = "x-amz-if-match-last-modified-time"
+    for key in "abcde":
+        await s3.put(key, key)
+    http = (await s3.head("a")).headers["last-modified"]
+    assert (await s3.delete("a", {name: "2023-11-14T22:13:21.000Z"})).status == 412
+    assert (await s3.delete("a", {name: RETURNED})).status == 204
+    assert (await s3.delete("b", {name: http})).status == 204
+    times = "".join(
+        f"<Object><Key>{key}</Key><LastModifiedTime>{last_modified}</LastModifiedTime></Object>"
+        for key, last_modified in (("c", RETURNED), ("d", http), ("e", OF_VERSION))
+    )
+    body = f"<Delete>{times}</Delete>"
+    found = await s3.call("POST", "/bucket?delete", body, {"content-md5": md5(body.encode())})
+    assert found.texts("Deleted") == ["c", "d", "e"]

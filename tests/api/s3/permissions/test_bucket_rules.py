@@ -138,7 +138,7 @@ async def test_ownership_decides_whether_a_bucket_has_acls() -> None:
     s3 = dialect()
     public = {"x_amz_acl": "public-read"}
     shown = await s3.call("GET", "/bucket?ownershipControls", by=ALICE)
-    assert b"<ObjectOwnership>BucketOwnerEnforced<" in shown.body
+    assert b"<Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule>" in shown.body
     assert (await s3.call("PUT", "/bucket?acl", by=ALICE, **public)).code == "AccessControlListNotSupported"
     invalid = await s3.call("PUT", "/bucket?ownershipControls", OWNERSHIP.format("Nobody"), by=ALICE)
     assert invalid.code == "MalformedXML"

@@ -218,9 +218,15 @@ def test_an_invalid_header_name_is_never_echoed(name: str) -> None:
 # ---- requests
 
 
-async def test_a_configuration_can_be_set_read_and_deleted() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+@pytest.fixture
+def s3() -> MemoryDialect:
+    """The dialect with root's empty bucket `bucket`."""
+    dialect = MemoryDialect()
+    dialect.bucket()
+    return dialect
+
+
+async def test_a_configuration_can_be_set_read_and_deleted(s3: MemoryDialect) -> None:
     assert (await s3.call("GET", "/bucket?cors")).code == "NoSuchCORSConfiguration"
     assert (await s3.call("PUT", "/bucket?cors", PUBLIC)).status == 200
     assert PUBLIC.removeprefix("<CORSConfiguration>").encode() in (await s3.call("GET", "/bucket?cors")).body
@@ -232,17 +238,13 @@ async def test_a_configuration_can_be_set_read_and_deleted() -> None:
     assert (await s3.call("DELETE", "/bucket?cors")).status == 204
 
 
-async def test_a_configuration_over_64_kib_is_refused() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_a_configuration_over_64_kib_is_refused(s3: MemoryDialect) -> None:
     origin = "a" * CONFIGURATION_BYTES_MAX
     refused = await s3.call("PUT", "/bucket?cors", rule(f"{GET}<AllowedOrigin>{origin}</AllowedOrigin>"))
     assert refused.code == "MaxMessageLengthExceeded"
 
 
-async def test_the_largest_configuration_is_stored() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_the_largest_configuration_is_stored(s3: MemoryDialect) -> None:
     origin = "a" * (CONFIGURATION_BYTES_MAX - len(rule(f"{GET}<AllowedOrigin></AllowedOrigin>")))
     assert (await s3.call("PUT", "/bucket?cors", rule(f"{GET}<AllowedOrigin>{origin}</AllowedOrigin>"))).status == 200
 
@@ -268,18 +270,16 @@ async def test_a_preflight_request_needs_no_credentials() -> None:
         ({"origin": "o", "access_control_request_method": "TRACE"}, "Invalid Access-Control-Request-Method: TRACE"),
     ],
 )
-async def test_an_incomplete_preflight_request_is_a_bad_request(headers: dict[str, str], message: str) -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_an_incomplete_preflight_request_is_a_bad_request(
+    s3: MemoryDialect, headers: dict[str, str], message: str
+) -> None:
     await s3.call("PUT", "/bucket?cors", PUBLIC)
     found = await s3.call("OPTIONS", "/bucket/key", by=ANONYMOUS, **headers)
     assert (found.status, found.code) == (400, "BadRequest")
     assert found.tree.value("Message") == message
 
 
-async def test_a_preflight_request_without_a_matching_rule_is_forbidden() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_a_preflight_request_without_a_matching_rule_is_forbidden(s3: MemoryDialect) -> None:
     await s3.call("PUT", "/bucket?cors", PUBLIC)
     found = await s3.call("OPTIONS", "/bucket/key", origin="o", access_control_request_method="PUT")
     assert (found.status, found.code) == (403, "AccessForbidden")
@@ -297,9 +297,7 @@ async def test_a_preflight_request_does_not_disclose_which_buckets_exist() -> No
     assert len({answer.tree.value("Message") for answer in answers}) == 1
 
 
-async def test_responses_and_errors_have_cors_headers() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_responses_and_errors_have_cors_headers(s3: MemoryDialect) -> None:
     await s3.call("PUT", "/bucket?cors", rule(GET + "<AllowedOrigin>https://a.example</AllowedOrigin>"))
     for target, by, status in (
         ("/bucket", ROOT, 200),
@@ -316,9 +314,7 @@ async def test_responses_and_errors_have_cors_headers() -> None:
     assert "vary" not in (await s3.call("GET", "/bucket")).headers
 
 
-async def test_without_rules_responses_have_no_cors_headers() -> None:
-    s3 = MemoryDialect()
-    s3.bucket()
+async def test_without_rules_responses_have_no_cors_headers(s3: MemoryDialect) -> None:
     for target in ("/bucket", "/absent", "/"):
         found = await s3.call("GET", target, origin="https://a.example")
         assert not [name for name in found.headers if name.startswith("access-control") or name == "vary"]
