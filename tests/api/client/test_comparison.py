@@ -7,20 +7,15 @@ from pathlib import Path
 import pytest
 
 from api.client import comparison
-from api.client.endpoint import Access
-from api.client.http import Client
 from api.client.names import Name
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
-from tests.api.client.http_script import Script, answering, error, scripted
+from tests.api.client.http_script import answering, error
+from tests.api.client.scripted_client import client_for
 
 WHEN = "2026-01-02T03:04:05.678Z"
 CRC = "ae8b14860a799888"  # of 123456789, the check value of CRC-64/NVME
 FACTS = {"key": "a", "size": 9, "etag": "e-1", "created": WHEN}
-
-
-def client_of(script: Script) -> Client:
-    return Client(Access(script.endpoint, "AK", "SK"), pause=lambda _: None)
 
 
 def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_path: Path) -> None:
@@ -36,17 +31,10 @@ def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_pa
         (9, None, None, False),
     ):
         steps = [answering(200, json.dumps(FACTS | {"crc64nvme": crc}).encode())] if digest is None else []
-        with scripted(*steps) as script, client_of(script) as client:
-            assert (
-                comparison.has_bytes_of(
-                    client, "box", ObjectEntry(key="a", size=size, etag="e-1", created=WHEN, sha256=digest), file
-                )
-                is equal
-            )
-    with (
-        scripted(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as script,
-        client_of(script) as client,
-    ):
+        with client_for(*steps) as (_, client):
+            entry = ObjectEntry(key="a", size=size, etag="e-1", created=WHEN, sha256=digest)
+            assert comparison.has_bytes_of(client, "box", entry, file) is equal
+    with client_for(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as (_, client):
         assert not comparison.has_bytes_of(
             client, "box", ObjectEntry(key="a", size=9, etag="replaced-1", created=WHEN), file
         )
@@ -56,19 +44,19 @@ def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> N
     def page(cursor: str | None) -> bytes:
         return json.dumps({"objects": [FACTS], "prefixes": [], "cursor": cursor}).encode()
 
-    with scripted(answering(200, page(None))) as script, client_of(script) as client:
+    with client_for(answering(200, page(None))) as (script, client):
         find = comparison.finder(client, Name("box", "in"))
         assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
     assert "prefix=in%2F" in script.seen[0].target
     found, missing = answering(200, json.dumps(FACTS).encode()), answering(404, error("NoSuchKey"))
-    with scripted(answering(200, page("more")), found, missing) as script, client_of(script) as client:
+    with client_for(answering(200, page("more")), found, missing) as (_, client):
         find = comparison.finder(client, Name("box", ""))
         assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
 
 
 def test_who_may_not_list_stores_all_files() -> None:
-    with scripted(answering(403, error("AccessDenied"))) as script, client_of(script) as client:
+    with client_for(answering(403, error("AccessDenied"))) as (_, client):
         assert comparison.finder(client, Name("box", ""))(Name("box", "a")) is None
-    missing = scripted(answering(404, error("NoSuchBucket")))
-    with missing as script, client_of(script) as client, pytest.raises(Refused, match="told so"):
+    missing = answering(404, error("NoSuchBucket"))
+    with client_for(missing) as (_, client), pytest.raises(Refused, match="told so"):
         comparison.finder(client, Name("box", ""))

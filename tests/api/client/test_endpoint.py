@@ -57,17 +57,6 @@ def test_the_option_precedes_the_environment_and_the_default_folder(
     assert access.find("third", None, operator=True).endpoint == "http://127.0.0.1:9001"
 
 
-def test_keys_in_the_environment_are_not_sent_to_a_local_cluster(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    keys_in_environment(monkeypatch)
-    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://store.example")
-    make_folder(tmp_path / "data")
-    found = access.find(None, None)
-    assert found.endpoint == "http://127.0.0.1:9000"
-    assert found.access_key != "AK"
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("url", "is_own"),
@@ -77,6 +66,7 @@ def test_keys_in_the_environment_are_not_sent_to_a_local_cluster(
         ("http://s3.localhost:9000", True),
         ("https://s3.example.com:443", True),
         ("http://127.0.0.1:9100", False),
+        ("http://store.example", False),
         ("no url", False),
     ],
 )
@@ -126,7 +116,7 @@ def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.Monke
         "[default]\naws_access_key_id = D\naws_secret_access_key = S%D\n[p]\naws_access_key_id = P\n"
         "aws_secret_access_key = SP\n"
     )
-    with pytest.raises(Unavailable):
+    with pytest.raises(Unavailable, match="trilith up data"):
         access.find(None, None)  # the profile `default` is not used unless it is named
     for name, found in (("p", ("http://p", "P", "SP")), ("default", ("http://d", "D", "S%D"))):
         monkeypatch.setenv("AWS_PROFILE", name)
@@ -180,11 +170,6 @@ def test_keys_that_are_invalid_in_a_header_are_refused_and_not_shown(
 
 def test_the_secret_key_is_not_in_the_repr() -> None:
     assert "SK" not in repr(access.Access("http://h", "AK", "SK"))
-
-
-def test_the_error_for_a_stopped_cluster_names_the_command_that_starts_it() -> None:
-    with pytest.raises(Unavailable, match="trilith up data"):
-        access.find(None, None)
 
 
 def test_credentials_readable_by_others_are_refused(tmp_path: Path) -> None:

@@ -32,14 +32,10 @@ from tests.api.client.http_script import (
     read_body,
     scripted,
 )
+from tests.api.client.scripted_client import client_for
 from tests.api.refusals import raises_code
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
-
-
-def client_of(script: Script, pauses: list[float] | None = None) -> Client:
-    noted: list[float] = [] if pauses is None else pauses
-    return Client(Access(script.endpoint, "AK", "SK"), timeout_s=60, pause=noted.append)
 
 
 def body_of(data: bytes) -> Callable[[], Source]:
@@ -52,27 +48,19 @@ def put(client: Client, data: bytes = b"abc") -> int:
 
 def test_a_refused_request_is_retried_with_the_same_idempotency_key() -> None:
     pauses: list[float] = []
-    busy = answering(503, error("SlowDown"), headers="Retry-After: 2\r\n")
-    with scripted(busy, busy, answering(201)) as script, client_of(script, pauses) as client:
+    busy = [answering(503, error("SlowDown"), headers=f"Retry-After: {seconds}\r\n") for seconds in (2, 3600)]
+    with client_for(*busy, answering(201), pause=pauses.append) as (script, client):
         assert put(client) == 201
     assert [seen.body for seen in script.seen] == [b"abc"] * 3
     assert len({seen.header("Idempotency-Key") for seen in script.seen}) == 1
     assert script.seen[0].header("Idempotency-Key") != ""
     assert script.seen[0].signed_with == "AK:SK"
-    assert pauses == [2, 2]
-
-
-def test_a_pause_before_a_retry_is_limited() -> None:
-    pauses: list[float] = []
-    busy = answering(503, error("SlowDown"), headers="Retry-After: 3600\r\n")
-    with scripted(busy, answering(200)) as script, client_of(script, pauses) as client:
-        client.call("GET", "/status")
-    assert pauses == [10]
+    assert pauses == [2, 10], "a pause is limited"
 
 
 def test_the_number_of_attempts_is_limited() -> None:
     steps = [answering(503, error("NoQuorum"))] * ATTEMPTS
-    with scripted(*steps) as script, client_of(script) as client, pytest.raises(Unavailable, match="told so") as raised:
+    with client_for(*steps) as (script, client), pytest.raises(Unavailable, match="told so") as raised:
         put(client)
     assert len(script.seen) == ATTEMPTS
     assert raised.value.detail == {"status": "503", "request_id": "r1"}
@@ -80,17 +68,13 @@ def test_the_number_of_attempts_is_limited() -> None:
 
 @pytest.mark.parametrize("first", [hanging_up, answering(503, error("OutcomeUnknown"))])
 def test_a_request_with_unknown_outcome_is_retried_with_the_same_idempotency_key(first: Step) -> None:
-    with scripted(first, answering(200)) as script, client_of(script) as client:
+    with client_for(first, answering(200)) as (script, client):
         assert put(client) == 200
     assert script.seen[0].header("Idempotency-Key") == script.seen[1].header("Idempotency-Key")
 
 
 def test_a_write_that_may_have_happened_has_an_unknown_outcome() -> None:
-    with (
-        scripted(hanging_up) as script,  # and no server for the next attempt
-        client_of(script) as client,
-        pytest.raises(OutcomeUnknown),
-    ):
+    with client_for(hanging_up) as (_, client), pytest.raises(OutcomeUnknown):  # and no server for the next attempt
         put(client)
 
 
@@ -100,8 +84,7 @@ def test_a_write_that_may_have_happened_has_an_unknown_outcome() -> None:
 )
 def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(status: int, code: str) -> None:
     with (
-        scripted(hanging_up, answering(status, error(code))) as script,
-        client_of(script) as client,
+        client_for(hanging_up, answering(status, error(code))) as (_, client),
         pytest.raises(OutcomeUnknown, match="earlier attempt") as raised,
     ):
         put(client)
@@ -110,25 +93,15 @@ def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(status: int, code:
 
 def test_a_read_has_no_unknown_outcome() -> None:
     steps = hanging_up, answering(404, error("NoSuchKey"))
-    with scripted(*steps) as script, client_of(script) as client, raises_code(Refused, "NoSuchKey"):
+    with client_for(*steps) as (_, client), raises_code(Refused, "NoSuchKey"):
         client.call("GET", "/objects/x")
-    with (
-        scripted(hanging_up) as script,
-        client_of(script) as client,
-        pytest.raises(Unavailable) as unavailable,
-    ):
+    with client_for(hanging_up) as (_, client), pytest.raises(Unavailable) as unavailable:
         client.call("GET", "/objects/x", repeatable=False)
     assert unavailable.value.code == "ConnectionLost"
 
 
-def test_a_request_that_is_not_repeatable_is_sent_once() -> None:
-    with scripted(answering(503, error("SlowDown"))) as script, client_of(script) as client, pytest.raises(Unavailable):
-        client.call("PUT", "/objects/x", body=body_of(b"x"), repeatable=False)
-    assert len(script.seen) == 1
-
-
 def test_a_response_of_full_disks_is_not_retried() -> None:
-    with scripted(answering(507, error("NoSpace"))) as script, client_of(script) as client, pytest.raises(Unavailable):
+    with client_for(answering(507, error("NoSpace"))) as (script, client), pytest.raises(Unavailable):
         put(client)
     assert len(script.seen) == 1
 
@@ -171,7 +144,7 @@ def test_an_early_refusal_stops_the_upload_of_the_body() -> None:
 
     size = 10**12
     refusing = answering(413, error("EntityTooLarge"), read=False)
-    with scripted(refusing) as script, client_of(script) as client, raises_code(Refused, "EntityTooLarge"):
+    with client_for(refusing) as (_, client), raises_code(Refused, "EntityTooLarge"):
         client.call("PUT", "/objects/x", body=Endless, size=size)
     assert read < size / 1000
 
@@ -180,11 +153,7 @@ def test_a_request_whose_body_was_not_sent_completely_did_not_happen() -> None:
     def close_during_the_body(sock: socket.socket, seen: Seen) -> None:
         seen.body = sock.recv(10)
 
-    with (
-        scripted(close_during_the_body) as script,
-        client_of(script) as client,
-        pytest.raises(Unavailable) as raised,
-    ):
+    with client_for(close_during_the_body) as (_, client), pytest.raises(Unavailable) as raised:
         client.call("PUT", "/objects/x", body=lambda: io.BytesIO(bytes(64 * 1024 * 1024)), size=64 * 1024 * 1024)
     assert raised.value.code in ("ConnectionLost", "CannotConnect")
 
@@ -195,6 +164,7 @@ def test_a_request_whose_body_was_not_sent_completely_did_not_happen() -> None:
         ("GET", answering(500, error("InternalError")), Unavailable, "InternalError"),
         ("PUT", answering(500, error("InternalError")), OutcomeUnknown, "InternalError"),
         ("GET", answering(500, error("NoGoodCopy")), Corrupt, "NoGoodCopy"),
+        ("PUT", answering(503, error("SlowDown")), Unavailable, "SlowDown"),
         ("PUT", answering(502, b"<html>"), OutcomeUnknown, "Http502"),
         ("GET", answering(504), Unavailable, "Http504"),
         ("GET", answering(404, b"<html>not here"), Refused, "NotFound"),
@@ -208,14 +178,15 @@ def test_a_request_whose_body_was_not_sent_completely_did_not_happen() -> None:
 def test_each_error_response_is_one_of_the_four_kinds(
     method: str, answer: Step, kind: type[TrilithError], code: str
 ) -> None:
-    with scripted(answer) as script, client_of(script) as client, pytest.raises(kind) as raised:
+    with client_for(answer) as (script, client), pytest.raises(kind) as raised:
         client.call(method, "/objects/x", repeatable=False)
     assert raised.value.code == code
+    assert len(script.seen) == 1
 
 
 def test_a_response_can_have_as_many_headers_as_an_object_has_metadata() -> None:
     headers = "".join(f"x-amz-meta-{number}: a\r\n" for number in range(Limits().request_headers_max))
-    with scripted(answering(200, headers=headers)) as script, client_of(script) as client:
+    with client_for(answering(200, headers=headers)) as (_, client):
         assert client.call("GET", "/objects/x").headers["x-amz-meta-1000"] == "a"
 
 
@@ -225,19 +196,19 @@ def incomplete_chunks(sock: socket.socket, seen: Seen) -> None:
 
 @pytest.mark.parametrize("step", [answering(200, b"hello", length=10), incomplete_chunks])
 def test_an_incomplete_response_body_is_an_error(step: Step) -> None:
-    with scripted(step) as script, client_of(script) as client, raises_code(Unavailable, "BrokenBody"):
+    with client_for(step) as (_, client), raises_code(Unavailable, "BrokenBody"):
         client.call("GET", "/objects/x").body()
 
 
 def test_a_body_of_unknown_size_is_sent_completely() -> None:
     data = bytes(range(256)) * 10_000
-    with scripted(answering(201)) as script, client_of(script) as client:
+    with client_for(answering(201)) as (script, client):
         client.call("PUT", "/objects/x", body=body_of(data))
     assert script.seen[0].body == data
 
 
 def test_an_empty_body_has_a_content_length() -> None:
-    with scripted(answering(201), answering(200), answering(204)) as script, client_of(script) as client:
+    with client_for(answering(201), answering(200), answering(204)) as (script, client):
         assert put(client, b"") == 201
         client.call("PUT", "/buckets/b")
         client.call("DELETE", "/buckets/b")
@@ -250,7 +221,7 @@ def test_a_file_that_shrinks_or_cannot_be_read_is_refused_without_a_retry() -> N
             raise OSError(5, "Input/output error")
 
     for source, size, code in ((body_of(b"ab"), 3, "FileChanged"), (Unreadable, 3, "CannotRead")):
-        with scripted(listening_on) as script, client_of(script) as client, raises_code(Refused, code):
+        with client_for(listening_on) as (script, client), raises_code(Refused, code):
             client.call("PUT", "/objects/x", body=source, size=size)
         assert len(script.seen) == 1
 
@@ -264,7 +235,7 @@ def test_an_invalid_header_is_refused_before_anything_is_sent() -> None:
 
 def test_a_response_of_another_type_is_corrupt() -> None:
     for body in (b"not JSON", b'{"a": 1}', b"\xff\xfe"):
-        with scripted(answering(200, body)) as script, client_of(script) as client, pytest.raises(Corrupt):
+        with client_for(answering(200, body)) as (_, client), pytest.raises(Corrupt):
             decode(client.call("GET", "/buckets"), list[str])
 
 

@@ -16,16 +16,13 @@ from api.client.http import Client
 from api.client.names import Name
 from api.client.progress import Meter
 from cluster.errors import Corrupt, Refused, Unavailable
-from tests.api.client.http_script import Script, answering, error, scripted
+from tests.api.client.http_script import answering, error
+from tests.api.client.scripted_client import client_for
 
 X = Name("box", "x")
 DIGEST = f"Repr-Digest: sha-256=:{b64encode(hashlib.sha256(b'hello').digest()).decode()}:\r\n"
 COMPLETE = answering(200, b"hello", headers=DIGEST)
 INCOMPLETE = answering(200, b"hel", length=5)
-
-
-def client_of(script: Script) -> Client:
-    return Client(Access(script.endpoint, "AK", "SK"), timeout_s=60, pause=lambda _: None)
 
 
 def names_in(folder: Path) -> list[str]:
@@ -34,7 +31,7 @@ def names_in(folder: Path) -> list[str]:
 
 def test_a_fetched_file_has_the_objects_bytes_and_the_default_mode(tmp_path: Path) -> None:
     file = tmp_path / "new" / ("😀" * 60)
-    with scripted(COMPLETE) as script, client_of(script) as client:
+    with client_for(COMPLETE) as (_, client):
         assert objects.get_file(client, X, file, Meter(None)) == 5
     assert file.read_bytes() == b"hello"
     assert names_in(file.parent) == [file.name]
@@ -47,13 +44,13 @@ def test_a_replaced_file_keeps_its_mode(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_bytes(b"old")
     file.chmod(0o600)
-    with scripted(COMPLETE) as script, client_of(script) as client:
+    with client_for(COMPLETE) as (_, client):
         objects.get_file(client, X, file, Meter(None))
     assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (b"hello", 0o600)
 
 
 def test_an_interrupted_download_starts_from_scratch(tmp_path: Path) -> None:
-    with scripted(INCOMPLETE, COMPLETE) as script, client_of(script) as client:
+    with client_for(INCOMPLETE, COMPLETE) as (_, client):
         objects.get_file(client, X, tmp_path / "x", Meter(None))
     assert (tmp_path / "x").read_bytes() == b"hello"
 
@@ -66,7 +63,7 @@ def test_a_failed_download_leaves_only_the_old_file(tmp_path: Path) -> None:
         ((wrong,), Corrupt),
         ((answering(404, error("NoSuchKey")),), Refused),
     ):
-        with scripted(*steps) as script, client_of(script) as client, pytest.raises(kind):
+        with client_for(*steps) as (_, client), pytest.raises(kind):
             objects.get_file(client, X, tmp_path / "x", Meter(None))
         assert (tmp_path / "x").read_bytes() == b"old"
         assert names_in(tmp_path) == ["x"]
@@ -76,7 +73,7 @@ def test_an_object_in_parts_is_verified_by_its_crc(tmp_path: Path) -> None:
     crc = f"{crc64nvme(b'hello'):016x}"
     for sent, body, valid in ((crc, b"hello", True), (crc, b"jello", False), ("0" * 16, b"hello", False)):
         step = answering(200, body, headers=f"X-Crc64nvme: {sent}\r\n")
-        with scripted(step) as script, client_of(script) as client:
+        with client_for(step) as (_, client):
             if valid:
                 assert objects.get_file(client, X, tmp_path / "x", Meter(None)) == 5
             else:
@@ -85,23 +82,9 @@ def test_an_object_in_parts_is_verified_by_its_crc(tmp_path: Path) -> None:
     assert (tmp_path / "x").read_bytes() == b"hello"
 
 
-def test_every_request_names_the_version(tmp_path: Path) -> None:
-    old = Name("box", "x", "00ff")
-    steps = (COMPLETE, answering(200, b"{}"), answering(204), answering(201, stored_as(b"")))
-    with scripted(*steps) as script, client_of(script) as client:
-        objects.get_file(client, old, tmp_path / "x", Meter(None))
-        objects.stat(client, old)
-        objects.remove(client, old)
-        objects.copy(client, old, X)
-    path = "/buckets/box/objects/x"
-    targets = [f"{path}?version=00ff", f"{path}?metadata=&version=00ff", f"{path}?version=00ff", path]
-    assert [seen.target for seen in script.seen] == targets
-    assert script.seen[3].header("X-Copy-Source-Version") == "00ff"
-
-
 def test_symbolic_links_are_followed_and_folders_refused(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("file")
-    with scripted(COMPLETE) as script, client_of(script) as client:
+    with client_for(COMPLETE) as (_, client):
         objects.get_file(client, X, tmp_path / "link", Meter(None))
         with pytest.raises(Refused, match="is a folder"):
             objects.get_file(client, X, tmp_path, Meter(None))
@@ -115,7 +98,7 @@ def test_a_pipe_is_written_to_and_not_replaced(tmp_path: Path) -> None:
     received: list[bytes] = []
     reader = threading.Thread(target=lambda: received.append(pipe.read_bytes()))
     reader.start()
-    with scripted(COMPLETE) as script, client_of(script) as client:
+    with client_for(COMPLETE) as (_, client):
         objects.get_file(client, X, pipe, Meter(None))
     reader.join()
     assert received == [b"hello"]
@@ -129,14 +112,13 @@ def stored_as(data: bytes) -> bytes:
 def test_a_stored_object_is_compared_with_the_sent_bytes(tmp_path: Path) -> None:
     (tmp_path / "x.txt").write_bytes(b"hello")
     right = answering(201, stored_as(b"hello"))
-    with scripted(answering(503, error("SlowDown")), right) as script, client_of(script) as client:
+    with client_for(answering(503, error("SlowDown")), right) as (script, client):
         made = objects.put_file(client, tmp_path / "x.txt", X, Meter(None), {})
     assert made["size"] == 5
     assert [seen.body for seen in script.seen] == [b"hello"] * 2
     assert script.seen[0].header("Content-Type") == "text/plain"
     with (
-        scripted(answering(201, stored_as(b"jello"))) as script,
-        client_of(script) as client,
+        client_for(answering(201, stored_as(b"jello"))) as (_, client),
         pytest.raises(Corrupt, match="delete the object"),
     ):
         objects.put_file(client, tmp_path / "x.txt", X, Meter(None), {})
@@ -150,7 +132,7 @@ def test_the_content_type_is_guessed_only_for_files_without_an_encoding(
     tmp_path: Path, name: str, content_type: str
 ) -> None:
     (tmp_path / name).write_bytes(b"")
-    with scripted(answering(201, stored_as(b""))) as script, client_of(script) as client:
+    with client_for(answering(201, stored_as(b""))) as (script, client):
         objects.put_file(client, tmp_path / name, X, Meter(None), {})
     assert script.seen[0].header("Content-Type") == content_type
 
@@ -167,7 +149,7 @@ def test_all_pages_of_a_listing_are_read() -> None:
     entry = '{"key":"%s","size":1,"etag":"e","created":"t"}'
     first = f'{{"objects":[{entry % "a"}],"prefixes":[],"cursor":"c+/="}}'.encode()
     last = f'{{"objects":[{entry % "b"}],"prefixes":[],"cursor":null}}'.encode()
-    with scripted(answering(200, first), answering(200, last)) as script, client_of(script) as client:
+    with client_for(answering(200, first), answering(200, last)) as (script, client):
         assert [found.key for found in listings.keys(client, Name("box", "p &/"))] == ["a", "b"]
     assert script.seen[0].target == "/buckets/box/objects?limit=1000&prefix=p%20%26%2F"
     assert script.seen[1].target.endswith("&cursor=c%2B%2F%3D")

@@ -1,10 +1,12 @@
 """A browser that is signed in to the console of a cluster in memory."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 import msgspec
 
-from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
+from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 
 
@@ -42,3 +44,12 @@ class Browser:
         if answer.status == 200:
             self.cookie = answer.headers["set-cookie"].partition(";")[0]
         return answer
+
+
+@asynccontextmanager
+async def signed_in(**options: Any) -> AsyncIterator[tuple[WholeCluster, Browser]]:
+    """A cluster, and a browser that has signed in with the root key."""
+    async with running_cluster(**options) as cluster:
+        browser = Browser(cluster)
+        await browser.sign_in()
+        yield cluster, browser

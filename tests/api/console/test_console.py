@@ -6,7 +6,7 @@ import pytest
 
 from api.console.traffic import quantile
 from cluster.config import S3Config
-from tests.api.console.signed_in import Browser
+from tests.api.console.signed_in import Browser, signed_in
 from tests.api.s3.permissions.users import allow, user
 from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
@@ -55,9 +55,7 @@ async def test_a_session_is_offered_the_pages_that_it_may_use() -> None:
 
 
 async def test_requests_from_pages_of_other_sites_are_refused() -> None:
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (_, browser):
         cookie = {"cookie": browser.cookie}
         for method in ("GET", "DELETE", "PUT", "POST", "OPTIONS"):
             refused(await browser.visit(method, "/console/api/rest/buckets/default", **cookie), 403, "AccessDenied")
@@ -86,9 +84,7 @@ async def test_a_session_may_do_what_its_key_may() -> None:
 
 
 async def test_content_is_reached_by_links_to_the_object_port_alone() -> None:
-    async with running_cluster(s3=S3Config(domains=())) as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in(s3=S3Config(domains=())) as (cluster, browser):
         key = "a/../b%20c?.html"
         path = "/rest/buckets/default/objects/a/../b%2520c%3F.html"
         assert (await browser.call("PUT", path, PAGE, content_type="text/html")).status == 201
@@ -170,9 +166,7 @@ async def test_a_wrong_host_does_not_change_the_content_security_policy() -> Non
 
 
 async def test_tags_cors_rules_and_deletions_are_json() -> None:
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (_, browser):
         keys = ["a b", "<&>", "é"]
         for path in ("a%20b", "%3C&%3E", "%C3%A9"):
             assert (await browser.call("PUT", f"/rest/buckets/default/objects/{path}", b"x")).status == 201
@@ -203,9 +197,7 @@ async def test_an_upload_stores_no_header_that_the_browser_adds() -> None:
 
 
 async def test_requests_become_samples() -> None:
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (cluster, browser):
         traffic = cluster.apps.traffic
         traffic.sample(1.0)
         await cluster.put("/objects/a", b"x" * 1000)

@@ -5,9 +5,9 @@ import pytest
 from api.access.sessions import Session, seal_session
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from tests.api.console.signed_in import Browser
+from tests.api.console.signed_in import Browser, signed_in
 from tests.api.users import ANN_SECRET, add, cluster_of_ann_and_bob, operator
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused, running_cluster
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, KEY, SECRET, refused, running_cluster
 from tests.steady import skip_idle_time
 
 
@@ -35,7 +35,11 @@ async def test_wrong_keys_are_refused_and_slowed_down(monkeypatch: pytest.Monkey
         for access_key, secret_key in ((ACCESS, "wrong"), ("NOBODY", SECRET), ("", "")):
             refused(await Browser(cluster).sign_in(access_key, secret_key), 401, "InvalidCredentials")
         refused(await Browser(cluster).call("POST", "/session", b"[]"), 400, "MalformedJSON")
-    assert failures == ["127.0.0.1"] * 3
+        assert failures == ["127.0.0.1"] * 3
+
+        for key in (KEY, None, {"authorization": "Bearer NOKEY:wrong"}):  # only the last one has failed to log in
+            await cluster.call("GET", "/nowhere", key=key, app=cluster.apps.operator)
+        assert failures == ["127.0.0.1"] * 4
 
 
 async def test_a_session_ends_with_its_key() -> None:
@@ -56,9 +60,7 @@ async def test_a_session_ends_with_its_key() -> None:
 
 
 async def test_a_session_of_root_ends_with_its_secret() -> None:
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (cluster, browser):
         keyring, other = cluster.apps.key_updates._keyring, "another-root-secret"
         assert keyring.replace_root(Credentials(ACCESS, other), [SECRET])
         assert (await browser.call("GET", "/rest/buckets")).status == 200  # for a while, both secrets are accepted
@@ -111,9 +113,7 @@ async def test_signing_out_ends_each_copy_of_the_cookie_and_no_other_session(lev
 
 
 async def test_without_metadata_a_session_only_shows_the_outage():
-    async with running_cluster(metadata_deadline_s=1.0) as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in(metadata_deadline_s=1.0) as (cluster, browser):
         await cluster.stop("meta-1")
         skip_idle_time()
         assert (await browser.call("GET", "/operator/status")).json["state"] == "unavailable"

@@ -1,4 +1,4 @@
-"""What Quart must not change on the operator port: bodies are pulled, failures are contained, guessing is slowed."""
+"""What Quart must not change on the operator port: bodies are pulled, and failures are contained."""
 
 import pytest
 import trio
@@ -6,9 +6,8 @@ import trio
 from api.console.gate import Gate
 from api.http.messages import Response
 from api.operator.status.handler import Status
-from api.server.failed_logins import FailedLogins
-from tests.api.console.signed_in import Browser
-from tests.api.whole_cluster import KEY, refused, running_cluster
+from tests.api.console.signed_in import signed_in
+from tests.api.whole_cluster import refused, running_cluster
 
 
 def pieces_read_by(app, counted: list[int]):
@@ -49,9 +48,7 @@ async def test_an_upload_through_the_console_is_read_as_fast_as_it_is_stored(mon
         return Response(201)
 
     monkeypatch.setattr(Gate, "rest", store_slowly)
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (cluster, browser):
         session, app = {"x-console": "1", "cookie": browser.cookie}, pieces_read_by(cluster.apps.operator, counted)
         response = await cluster.call("PUT", "/console/api/rest/objects/k", [b"x"] * 10, key=session, app=app)
     assert (response.status, ahead) == (201, [1] * 10)
@@ -61,20 +58,8 @@ async def test_a_bug_in_a_view_is_an_internal_error_in_json(monkeypatch: pytest.
     async def fail(_status) -> None:
         raise ZeroDivisionError
 
-    async with running_cluster() as cluster:
-        browser = Browser(cluster)
-        await browser.sign_in()
+    async with signed_in() as (cluster, browser):
         monkeypatch.setattr(Status, "measure", fail)
         for path in ("/status", "/metrics"):  # the view of the metrics raises a group
             refused(await cluster.call("GET", path, app=cluster.apps.operator), 500, "InternalError")
             refused(await browser.call("GET", f"/operator{path}"), 500, "InternalError")
-
-
-async def test_wrong_keys_count_as_failed_logins(monkeypatch: pytest.MonkeyPatch) -> None:
-    failures = []
-    monkeypatch.setattr(FailedLogins, "failed", lambda _logins, client, _now: failures.append(client) or 0)
-    async with running_cluster() as cluster:
-        for key in (KEY, None, {"authorization": "Bearer NOKEY:wrong"}):
-            await cluster.call("GET", "/nowhere", key=key, app=cluster.apps.operator)
-        await Browser(cluster).sign_in("NOKEY", "wrong")
-    assert failures == ["127.0.0.1"] * 2

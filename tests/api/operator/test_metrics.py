@@ -38,7 +38,7 @@ from metaraft.protocol.replication import Rules
 from metaraft.protocol.targets import Target
 from tests.api.native.bodies import LARGE, SMALL
 from tests.api.operator.scraping import samples, scrape, value
-from tests.api.users import ANN, cluster_of_ann_and_bob, operator
+from tests.api.users import operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.metaraft import memory_member
 from tests.polling import until
@@ -172,15 +172,6 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
     assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
 
 
-async def test_without_a_leader_the_other_metrics_are_there() -> None:
-    async with running_cluster(metadata_deadline_s=0.5) as cluster:
-        await cluster.stop("meta-1")
-        found = await scrape(cluster)
-        assert value(found, "trilith_cluster_state", state="unavailable") == 1
-        assert value(found, "trilith_member_up", member="meta-1") == 0
-        assert not {name for name, _ in found} & {"trilith_objects", "trilith_member_term", "trilith_leader_term"}
-
-
 async def test_the_accept_header_chooses_the_format() -> None:
     async with running_cluster() as cluster:
         plain = await operator(cluster, "GET", "/metrics")
@@ -243,24 +234,6 @@ async def test_an_unsafe_token_permits_nothing(content: str, mode: int) -> None:
             given = {"authorization": "Basic " + base64.b64encode(text.encode()).decode()}
             answer = await operator(cluster, "GET", "/metrics", key=given)
             assert answer.status in (401, 503), answer.body
-
-
-async def test_the_log_names_who_was_refused_or_changed_something(capfd: pytest.CaptureFixture[str]) -> None:
-    async with running_cluster() as cluster:
-        await operator(cluster, "POST", "/metrics")
-        await operator(cluster, "GET", "/metrics")
-    lines = [line for line in capfd.readouterr().err.splitlines() if '"path":"/metrics"' in line]
-    assert len(lines) == 1  # successful scrapes are not logged
-    assert '"client":"127.0.0.1","user":"root","code":"MethodNotAllowed"' in lines[0]
-
-
-async def test_others_are_refused() -> None:
-    async with cluster_of_ann_and_bob() as cluster:
-        refused(await operator(cluster, "GET", "/metrics", key=None), 401, "Unauthorized")
-        refused(await operator(cluster, "GET", "/metrics", key=ANN), 403, "AccessDenied")
-        refused(await operator(cluster, "GET", "/metrics/x", key=None), 401, "Unauthorized")
-        refused(await operator(cluster, "GET", "/metrics/x"), 404, "NoSuchPath")
-        refused(await operator(cluster, "POST", "/metrics"), 405, "MethodNotAllowed")
 
 
 async def test_processes_that_share_the_port_report_each_other() -> None:

@@ -1,12 +1,9 @@
 """Health checks and logged errors, for monitoring."""
 
-import msgspec
-import pytest
 import trio
 
 from cluster.limits import Limits
 from tests.api.native.bodies import LARGE, SMALL
-from tests.api.users import operator
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import until
 
@@ -21,25 +18,6 @@ async def test_with_full_disks_health_is_503_and_a_write_507() -> None:
         assert (await cluster.call("GET", "/minio/health/cluster/read", key=None)).status == 200
         refused(await cluster.call("PUT", "/objects/a", LARGE), 507, "NoSpace")
         await cluster.put("/objects/b", SMALL)  # stored inline in the metadata
-
-
-async def test_errors_on_the_operator_port_are_logged_with_their_request_id(capfd: pytest.CaptureFixture[str]) -> None:
-    async with running_cluster() as cluster:
-        responses = [
-            await operator(cluster, "GET", "/status", key=None),
-            await operator(cluster, "GET", "/nowhere", key=None),
-            await operator(cluster, "GET", "/nowhere"),
-            await operator(cluster, "GET", "/users/nobody"),
-        ]
-        polled = await operator(cluster, "GET", "/status")
-    assert [answer.status for answer in responses] == [401, 401, 404, 405]
-    lines = [line for line in capfd.readouterr().err.splitlines() if line.startswith('{"request_id"')]
-    logged = {line["request_id"]: line for line in map(msgspec.json.decode, lines)}
-    for answer in responses:
-        line = logged[answer.json["request_id"]]
-        assert (line["status"], line["code"]) == (answer.status, answer.json["code"])
-    assert polled.status == 200
-    assert polled.headers["x-request-id"] not in logged
 
 
 async def test_a_health_check_whose_client_is_gone_is_no_failure() -> None:

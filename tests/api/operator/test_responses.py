@@ -262,6 +262,7 @@ async def test_responses_and_logs_are_those_of_the_release(capfd: pytest.Capture
     found = {}
     for name, (method, path, head, body) in responses.items():
         request_id = "".join(re.findall(r"x-request-id: (\w+)", head))
+        assert {*re.findall(rb'"request_id":"(\w*)"', body)} <= {request_id.encode()}, name
         found[name] = outcome(method, path, head, body, logged.get(request_id), audited.get(request_id))
     if os.environ.get("TRILITH_RECORD"):
         record(found)

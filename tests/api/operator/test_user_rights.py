@@ -136,10 +136,12 @@ async def test_invalid_rights_are_refused_and_add_nothing() -> None:
             ({"buckets": ["/x"], "rights": ["read"]}, 404, "NoSuchBucket"),
             ({"buckets": ["default", "anns"], "rights": ["read"]}, 400, "InvalidArgument"),
             ({"buckets": ["default/" + "x" * 2000], "rights": ["read"]}, 400, "InvalidArgument"),
+            ({"grants": []}, 400, "InvalidArgument"),  # must not mean all rights
             ({"expires": "tomorrow"}, 400, "InvalidArgument"),
             ({"expires": "2020-01-01"}, 400, "InvalidArgument"),
         ):
             refused(await operator(cluster, "POST", "/users", {"name": "app", **given}), status, code)
+        refused(await operator(cluster, "POST", "/users/ann/keys", {"grants": []}), 400, "InvalidArgument")
         refused(await operator(cluster, "GET", "/users?details=yes"), 400, "InvalidArgument")
         refused(await operator(cluster, "PUT", "/keys/NOBODY", {"active": False}), 404, "NoSuchAccessKey")
         assert [user["name"] for user in (await operator(cluster, "GET", "/users")).json["users"]] == ["ann", "bob"]
@@ -161,11 +163,3 @@ async def test_grants_differ_by_bucket_and_a_change_names_the_policies_that_stay
         assert changed.headers["x-warning"] == "app keeps the rights of policy Wide"
         (user,) = (await operator(cluster, "GET", "/users?details=true")).json["users"]
         assert user["grants"] == grants[:1]
-
-
-async def test_an_empty_list_of_grants_does_not_give_all_rights() -> None:
-    async with running_cluster() as cluster:
-        await operator(cluster, "POST", "/users", {"name": "ann"})
-        for path, body in (("/users", {"name": "app"}), ("/users/ann/keys", {})):
-            answer = await operator(cluster, "POST", path, body | {"grants": []})
-            assert (answer.status, answer.json["code"]) == (400, "InvalidArgument")

@@ -25,10 +25,12 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.retry import level_too_low
+from tests.api.local_operations import LocalOperations
 from tests.api.refusals import raises_code, refusal
 from tests.api.steward.local_steward import (
     DATA_BYTES,
     HOUR_MS,
+    Steward,
     acquire_lease,
     assert_whole,
     delete,
@@ -44,6 +46,15 @@ from tests.api.steward.local_steward import (
 from tests.polling import until
 from tests.replicas import OPEN_STORES
 from tests.seeded import random_bytes
+
+
+async def unreferenced(o: LocalOperations, s: Steward) -> bytes:
+    """Store and delete an object, and let a round drop its reference. Returns its content."""
+    data = await stored(o, "a")
+    await delete(o, "a")
+    await s.round()
+    return data
+
 
 # ---- what is deleted
 
@@ -68,17 +79,6 @@ async def test_an_unreferenced_chunk_is_deleted_from_every_disk_after_the_horizo
         assert await s.rounds() == Tally()
 
 
-async def test_the_last_deleted_object_is_collected_without_further_writes(tmp_path: Path) -> None:
-    async with steward(tmp_path) as (o, s):
-        await stored(o, "a")
-        await delete(o, "a")
-        for _ in range(3):
-            await s.round()
-            s.horizon.note(o.meta.state.now_ms, o.meta.state.machine.revision())
-            o.meta.state.now_ms += HOUR_MS
-        assert replicas(o) == Counter()
-
-
 async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_minutes(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         await stored(o, "a")
@@ -94,10 +94,11 @@ async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_
         assert minutes == 1 + 1 + 3  # references, the next sample, the horizon
 
 
-async def test_a_chunk_of_two_objects_is_kept_until_both_are_deleted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_copy", [False, True])
+async def test_a_chunk_of_two_objects_is_kept_until_both_are_deleted(tmp_path: Path, is_copy: bool) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "a")
-        await stored(o, "b", data)
+        await (o.copy(Source("bucket", "a"), "b") if is_copy else stored(o, "b", data))
         await delete(o, "a")
         await s.rounds()
         await assert_whole(o, "b", data)
@@ -163,9 +164,7 @@ async def test_below_level_4_each_replica_is_dropped_by_a_command_of_its_own(tmp
 
 async def test_a_garbage_chunk_that_is_referenced_again_is_kept(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
-        data = await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        data = await unreferenced(o, s)
         await s.later()
 
         async def again() -> None:
@@ -185,9 +184,7 @@ async def test_a_garbage_chunk_that_is_referenced_again_is_kept(tmp_path: Path) 
 
 async def test_a_disk_that_stores_a_deleted_chunk_again_stays_its_holder(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
-        data = await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        data = await unreferenced(o, s)
         await s.later()
 
         async def again() -> None:
@@ -207,9 +204,7 @@ async def test_a_disk_that_stores_a_deleted_chunk_again_stays_its_holder(tmp_pat
 
 async def test_a_commit_after_the_horizon_is_refused_with_put_again(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
-        data = await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        data = await unreferenced(o, s)
 
         async def collect() -> None:
             o.meta.before = None
@@ -224,23 +219,12 @@ async def test_a_commit_after_the_horizon_is_refused_with_put_again(tmp_path: Pa
         await assert_whole(o, "again", data)
 
 
-async def test_a_copied_object_keeps_its_chunks(tmp_path: Path) -> None:
-    async with steward(tmp_path) as (o, s):
-        data = await stored(o, "a")
-        await o.copy(Source("bucket", "a"), "b")
-        await delete(o, "a")
-        await s.rounds()
-        await assert_whole(o, "b", data)
-
-
 # ---- daemons that are down
 
 
 async def test_a_daemon_that_was_down_deletes_after_its_return(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
-        await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        await unreferenced(o, s)
         await stop_daemon(o, 1)
         assert await s.rounds(2) == Tally(deleted=2, waiting=1)
         [row] = rows(o).values()
@@ -257,9 +241,7 @@ async def test_a_restarted_daemon_keeps_what_it_may_have_acknowledged_until_a_la
     tmp_path: Path,
 ) -> None:
     async with steward(tmp_path) as (o, s):
-        await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        await unreferenced(o, s)
         await s.later()
         await o.disks.stop(1)
         await o.disks.start(1)
@@ -393,9 +375,7 @@ async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: P
 @pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropGarbage])
 async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
-        await stored(o, "a")
-        await delete(o, "a")
-        await s.round()
+        await unreferenced(o, s)
         await s.later()
         await o.begin("up")
         o.meta.state.now_ms += 8 * 24 * HOUR_MS

@@ -97,6 +97,12 @@ async def test_a_holder_that_cannot_renew_works_until_it_learns_of_its_successor
         await trio.sleep(20)
         meta.cut_off.add("a")
         await trio.sleep(60)
+        meta.cut_off.clear()
+        await trio.sleep(60)
+        assert first.spans == [], "a late renewal suffices without a successor"
+
+        meta.cut_off.add("a")
+        await trio.sleep(60)
         assert first.spans == [], "there is no other process"
         nursery.start_soon(second.run)
         await trio.sleep(1)
@@ -108,20 +114,6 @@ async def test_a_holder_that_cannot_renew_works_until_it_learns_of_its_successor
         first.scope.cancel()
     assert [epoch for epoch, _, _ in second.spans] == [2]
     assert [epoch for epoch, _, _ in first.spans] == [1, 3]
-
-
-async def test_a_late_renewal_suffices_without_a_successor(autojump_clock: MockClock) -> None:
-    meta = Clocked()
-    worker = Worker("a", meta)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(worker.run)
-        await trio.sleep(20)
-        meta.cut_off.add("a")
-        await trio.sleep(60)
-        meta.cut_off.clear()
-        await trio.sleep(60)
-        assert worker.spans == []
-        worker.scope.cancel()
 
 
 async def test_work_that_returns_as_stale_waits_for_the_lease(autojump_clock: MockClock) -> None:

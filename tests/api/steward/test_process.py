@@ -79,6 +79,19 @@ async def holder(w: WholeCluster) -> str:
     return refused.message.partition(" ")[0]
 
 
+def call() -> Call:
+    return Call(Principal("root", "root"), trio.current_time() + 60, "")
+
+
+async def upload_with_a_part(w: WholeCluster, bucket: str) -> tuple[str, str, bytes]:
+    """Begin an upload, and store a part on the disks. Returns its bucket, key and id."""
+    upload = await w.apps.operations.uploads.create(bucket, "big", PLAIN, None, call())
+    place, data, expected = (bucket, "big", upload.upload_id), random_bytes(100_000), ExpectedDigests(algorithms=())
+    await w.apps.operations.upload_parts.put(*place, 1, Body(data), size=len(data), expected=expected, call=call())
+    assert files(w) != []
+    return place
+
+
 @pytest.mark.exhaustive
 async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
     async with stewarded() as w:
@@ -98,34 +111,18 @@ async def test_deleted_objects_leave_the_disks_and_others_stay() -> None:
 @pytest.mark.exhaustive
 async def test_an_abandoned_upload_leaves_the_disks() -> None:
     async with stewarded(upload_abandoned_s=2) as w:
-        uploads = w.apps.operations.uploads
-
-        def call() -> Call:
-            return Call(Principal("root", "root"), trio.current_time() + 10, "")
-
-        upload = await uploads.create("default", "big", PLAIN, None, call())
-        data = random_bytes(100_000)
-        place = ("default", "big", upload.upload_id)
-        await w.apps.operations.upload_parts.put(
-            *place, 1, Body(data), size=len(data), expected=ExpectedDigests(algorithms=()), call=call()
-        )
-        assert files(w) != []
+        place = await upload_with_a_part(w, "default")
         await w.start("steward-1")
         await until(lambda: files(w) == [])
-        await refusal("NoSuchUpload", uploads.abort(*place, call()))
+        await refusal("NoSuchUpload", w.apps.operations.uploads.abort(*place, call()))
 
 
 async def test_an_upload_deleted_with_its_bucket_leaves_the_disks() -> None:
     async with stewarded() as w:
         await w.put("/buckets/spare")
-        call = Call(Principal("root", "root"), trio.current_time() + 60, "")
-        upload = await w.apps.operations.uploads.create("spare", "big", PLAIN, None, call)
-        data, expected = random_bytes(100_000), ExpectedDigests(algorithms=())
-        place = ("spare", "big", upload.upload_id)
-        await w.apps.operations.upload_parts.put(*place, 1, Body(data), size=len(data), expected=expected, call=call)
-        assert files(w) != []
+        await upload_with_a_part(w, "spare")
         await w.start("steward-1")
-        await w.apps.operations.buckets.delete("spare", call, with_uploads=True)
+        await w.apps.operations.buckets.delete("spare", call(), with_uploads=True)
         await until(lambda: files(w) == [])
 
 
@@ -138,9 +135,8 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
             await until(lambda: len(files(w)) == 6)
             raise Refused("IncompleteBody", "the client went away")
 
-        call = Call(Principal("root", "root"), trio.current_time() + 60, "")
         put = w.apps.operations.objects.put(
-            "default", "lost", PLAIN, body(), size=None, expected=ExpectedDigests(), condition=NO_CONDITION, call=call
+            "default", "lost", PLAIN, body(), size=None, expected=ExpectedDigests(), condition=NO_CONDITION, call=call()
         )
         await refusal("IncompleteBody", put)
         await w.start("steward-1")

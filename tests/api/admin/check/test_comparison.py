@@ -64,42 +64,41 @@ def on_query(o: LocalOperations, do: Callable[[], object]) -> None:
     o.meta.before = hook
 
 
-async def test_each_chunk_is_named_with_the_daemons_that_lack_it(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        for key in ("fine", "missing", "corrupt", "lost", "few"):
-            await stored(o, key)
-        assert (await compare(o)).report == Report(chunks=5)
-        names = [client.name for client in o.disks.clients]
-        missing, corrupt, few = [await chunk_of(o, key) for key in ("missing", "corrupt", "few")]
-        files_of(o, missing)[1].unlink()
-        o.disks.flip(2, bytes.fromhex(corrupt), 0)
-        deadline = trio.current_time() + 10
-        assert await o.disks.clients[2].report(bytes.fromhex(corrupt), deadline=deadline) == "bad"
-        lost = await lose(o, "lost")
-        disk = o.disks.clients[0].disk_id
-        await o.meta.commit(DropHolder(COPIES, bytes.fromhex(few), disk), deadline=deadline)
-        report = (await compare(o)).report
-        assert sorted(report.faults, key=lambda fault: fault.chunk_id) == sorted(
-            [
-                Fault(missing, 2, 3, missing=(names[1],)),
-                Fault(corrupt, 2, 3, corrupt=(names[2],)),
-                Fault(lost, 0, 3, missing=tuple(names), lost=True),
-                Fault(few, 2, 3, unregistered=(names[0],)),
-            ],
-            key=lambda fault: fault.chunk_id,
-        )
-        assert [(one.key, one.lost, one.chunk_ids) for one in report.objects] == [
-            ("corrupt", 0, (corrupt,)),
-            ("few", 0, (few,)),
-            ("lost", 1, (lost,)),
-            ("missing", 0, (missing,)),
-        ]
-        assert (report.faulty, report.lost, report.objects_lost, report.equal) == (4, 1, 1, False)
-        found = under_replicated(o)
-        assert found is not None
-        assert (found.chunks, found.lost) == (4, 1)
-        report = (await compare(o, repair=True)).report
-        assert (report.made, report.added, [one.key for one in report.objects]) == (2, 1, ["lost"])
+async def test_each_chunk_is_named_with_the_daemons_that_lack_it(o: LocalOperations) -> None:
+    for key in ("fine", "missing", "corrupt", "lost", "few"):
+        await stored(o, key)
+    assert (await compare(o)).report == Report(chunks=5)
+    names = [client.name for client in o.disks.clients]
+    missing, corrupt, few = [await chunk_of(o, key) for key in ("missing", "corrupt", "few")]
+    files_of(o, missing)[1].unlink()
+    o.disks.flip(2, bytes.fromhex(corrupt), 0)
+    deadline = trio.current_time() + 10
+    assert await o.disks.clients[2].report(bytes.fromhex(corrupt), deadline=deadline) == "bad"
+    lost = await lose(o, "lost")
+    disk = o.disks.clients[0].disk_id
+    await o.meta.commit(DropHolder(COPIES, bytes.fromhex(few), disk), deadline=deadline)
+    report = (await compare(o)).report
+    assert sorted(report.faults, key=lambda fault: fault.chunk_id) == sorted(
+        [
+            Fault(missing, 2, 3, missing=(names[1],)),
+            Fault(corrupt, 2, 3, corrupt=(names[2],)),
+            Fault(lost, 0, 3, missing=tuple(names), lost=True),
+            Fault(few, 2, 3, unregistered=(names[0],)),
+        ],
+        key=lambda fault: fault.chunk_id,
+    )
+    assert [(one.key, one.lost, one.chunk_ids) for one in report.objects] == [
+        ("corrupt", 0, (corrupt,)),
+        ("few", 0, (few,)),
+        ("lost", 1, (lost,)),
+        ("missing", 0, (missing,)),
+    ]
+    assert (report.faulty, report.lost, report.objects_lost, report.equal) == (4, 1, 1, False)
+    found = under_replicated(o)
+    assert found is not None
+    assert (found.chunks, found.lost) == (4, 1)
+    report = (await compare(o, repair=True)).report
+    assert (report.made, report.added, [one.key for one in report.objects]) == (2, 1, ["lost"])
 
 
 async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
@@ -123,72 +122,66 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         assert summary.startswith("1 chunk: 1 with several replicas on one host or drive; 1 object ")
 
 
-async def test_a_difference_that_ends_meanwhile_is_none(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "late")
-        file = files_of(o, await chunk_of(o, "late"))[0]
-        data = file.read_bytes()
-        file.unlink()
-        on_query(o, lambda: file.write_bytes(data))
-        assert (await compare(o)).report == Report(chunks=1)
-        assert under_replicated(o) is None
+async def test_a_difference_that_ends_meanwhile_is_none(o: LocalOperations) -> None:
+    await stored(o, "late")
+    file = files_of(o, await chunk_of(o, "late"))[0]
+    data = file.read_bytes()
+    file.unlink()
+    on_query(o, lambda: file.write_bytes(data))
+    assert (await compare(o)).report == Report(chunks=1)
+    assert under_replicated(o) is None
 
 
-async def test_a_chunk_of_deleted_versions_only_is_no_difference(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "gone")
-        await lose(o, "gone")
-        await delete(o, "gone")
-        report = (await compare(o)).report
-        assert report.equal
-        assert under_replicated(o) is None
+async def test_a_chunk_of_deleted_versions_only_is_no_difference(o: LocalOperations) -> None:
+    await stored(o, "gone")
+    await lose(o, "gone")
+    await delete(o, "gone")
+    report = (await compare(o)).report
+    assert report.equal
+    assert under_replicated(o) is None
 
 
-async def test_a_daemon_that_does_not_respond_is_named_and_no_difference(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k")
-        await stop_daemon(o, 1)
-        report = (await compare(o)).report
-        assert (report.silent, report.equal, report.complete) == ([o.disks.clients[1].name], True, False)
-        check = ReplicaCheck(admin_of(o))
-        await check.space()
-        await stop_daemon(o, 2)  # after the check began
-        assert await check.run() == {}
-        assert check.silent == {client.name for client in o.disks.clients[1:]}
+async def test_a_daemon_that_does_not_respond_is_named_and_no_difference(o: LocalOperations) -> None:
+    await stored(o, "k")
+    await stop_daemon(o, 1)
+    report = (await compare(o)).report
+    assert (report.silent, report.equal, report.complete) == ([o.disks.clients[1].name], True, False)
+    check = ReplicaCheck(admin_of(o))
+    await check.space()
+    await stop_daemon(o, 2)  # after the check began
+    assert await check.run() == {}
+    assert check.silent == {client.name for client in o.disks.clients[1:]}
 
 
-async def test_a_repair_and_its_report_take_one_scan(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k")
-        file, admin = files_of(o, await chunk_of(o, "k"))[0], admin_of(o)
-        file.unlink()
-        assert (await Comparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
-        assert (admin.progress.counts, file.exists()) == ([1], True)
+async def test_a_repair_and_its_report_take_one_scan(o: LocalOperations) -> None:
+    await stored(o, "k")
+    file, admin = files_of(o, await chunk_of(o, "k"))[0], admin_of(o)
+    file.unlink()
+    assert (await Comparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
+    assert (admin.progress.counts, file.exists()) == ([1], True)
 
 
-async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k")
-        o.disks.chunk_file(1, b"o" * 32).write_bytes(bytes(100))
-        timings, node = o.disks.config.timings, o.disks.clients[1]
-        assert await find_old_orphans(admin_of(o).meta, node, timings) == Orphans(node.name)
-        (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
-        assert file is not None
-        assert file.age_s < 60
-        at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
-        assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(
-            node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()]
-        )
+async def test_only_old_orphans_are_counted(o: LocalOperations) -> None:
+    await stored(o, "k")
+    o.disks.chunk_file(1, b"o" * 32).write_bytes(bytes(100))
+    timings, node = o.disks.config.timings, o.disks.clients[1]
+    assert await find_old_orphans(admin_of(o).meta, node, timings) == Orphans(node.name)
+    (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
+    assert file is not None
+    assert file.age_s < 60
+    at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
+    assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(
+        node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()]
+    )
 
 
-async def test_a_surplus_replica_is_no_orphan(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k")
-        node = o.disks.clients[1]
-        drop = DropHolder(COPIES, bytes.fromhex(await chunk_of(o, "k")), node.disk_id)
-        await o.meta.commit(drop, deadline=trio.current_time() + 10)
-        at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
-        assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(node.name)
+async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
+    await stored(o, "k")
+    node = o.disks.clients[1]
+    drop = DropHolder(COPIES, bytes.fromhex(await chunk_of(o, "k")), node.disk_id)
+    await o.meta.commit(drop, deadline=trio.current_time() + 10)
+    at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
+    assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(node.name)
 
 
 async def with_excess_holder(o: LocalOperations) -> tuple[str, ChunkClient]:
@@ -206,18 +199,11 @@ async def add_holder(o: LocalOperations, chunk: str, disk: ChunkClient) -> None:
     await o.meta.commit(AddHolders(COPIES, (stored_chunk,)), deadline=trio.current_time() + 10)
 
 
-async def test_a_repair_removes_missing_replicas_beyond_the_required_ones_from_the_row(tmp_path: Path) -> None:
+async def test_a_repair_removes_the_right_disk_if_the_metadata_names_the_daemons_otherwise(tmp_path: Path) -> None:
     async with running_operations(tmp_path, nodes=4) as o:
         chunk, other = await with_excess_holder(o)
         (fault,) = (await compare(o)).report.faults
         assert (fault.good, fault.missing) == (3, (other.name,))
-        assert (await compare(o, repair=True)).report.equal
-        assert len(rows(o)[chunk].holders) == 3
-
-
-async def test_a_repair_removes_the_right_disk_if_the_metadata_names_the_daemons_otherwise(tmp_path: Path) -> None:
-    async with running_operations(tmp_path, nodes=4) as o:
-        chunk, other = await with_excess_holder(o)
         disks = {disk.disk_id: disk for disk in o.meta.state.ask(GetSpace()).space.disks}
         good = set(rows(o)[chunk].holders) - {other.disk_id}
         one = disks[min(good)]
@@ -262,13 +248,12 @@ async def test_a_repair_keeps_a_corrupt_replica_while_no_other_is_verified(tmp_p
         assert await o.get("k") == data
 
 
-async def test_wrong_counters_are_traced_to_objects(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k")
-        counters = WrongCounters(1, [ChunkCount(COPIES, await chunk_of(o, "k"), 1, 2)])
-        report = (await compare(o, counters)).report
-        assert [(one.key, one.chunks, one.lost) for one in report.objects] == [("k", 1, 0)]
-        assert (report.faulty, report.equal) == (0, False)
+async def test_wrong_counters_are_traced_to_objects(o: LocalOperations) -> None:
+    await stored(o, "k")
+    counters = WrongCounters(1, [ChunkCount(COPIES, await chunk_of(o, "k"), 1, 2)])
+    report = (await compare(o, counters)).report
+    assert [(one.key, one.chunks, one.lost) for one in report.objects] == [("k", 1, 0)]
+    assert (report.faulty, report.equal) == (0, False)
 
 
 # ---- lost objects
@@ -285,68 +270,65 @@ async def accept(o: LocalOperations, comparison: Comparison, locked: dict[str, s
     return deleted
 
 
-async def test_a_lost_version_under_lock_stays_and_does_not_stop_the_others(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        for command in (SetVersioning("bucket", "enabled"), SetBucketLock("bucket", BucketLock())):
-            await o.meta.commit(command, deadline=trio.current_time() + 60)
-        for key in ("held", "plain"):
-            await stored(o, key)
-            await lose(o, key)
-        await o.meta.commit(SetLegalHold("bucket", "held", hold=True), deadline=trio.current_time() + 60)
-        locked: dict[str, str] = {}
-        assert [one.key for one in await accept(o, await compare(o), locked)] == ["plain"]
-        assert locked == {"held": "the version is under a legal hold"}
-        assert [one.key for one in (await compare(o)).report.objects] == ["held"]
+async def test_a_lost_version_under_lock_stays_and_does_not_stop_the_others(o: LocalOperations) -> None:
+    for setting in (SetVersioning("bucket", "enabled"), SetBucketLock("bucket", BucketLock())):
+        await o.meta.commit(setting, deadline=trio.current_time() + 60)
+    for key in ("held", "plain"):
+        await stored(o, key)
+        await lose(o, key)
+    await o.meta.commit(SetLegalHold("bucket", "held", hold=True), deadline=trio.current_time() + 60)
+    locked: dict[str, str] = {}
+    assert [one.key for one in await accept(o, await compare(o), locked)] == ["plain"]
+    assert locked == {"held": "the version is under a legal hold"}
+    assert [one.key for one in (await compare(o)).report.objects] == ["held"]
 
 
-async def test_lost_versions_leave_a_snapshot_which_keeps_the_others(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        deadline = trio.current_time() + 60
-        for key in ("ended", "fine", "present"):
-            await stored(o, key)
-        await o.meta.commit(AddSnapshot("bucket", "one"), deadline=deadline)
-        for key in ("ended", "present"):
-            await lose(o, key)
-        for key in ("ended", "fine"):
-            await o.meta.commit(DeleteObject("bucket", key), deadline=deadline)
-        deleted = await accept(o, await compare(o))
-        assert [(one.key, one.ended) for one in deleted] == [("present", False), ("ended", True)]
-        assert (await compare(o)).report.objects == []
-        assert (await o.meta.read(GetSnapshots("bucket"), deadline=deadline)).past.kept.objects == 1
+async def test_lost_versions_leave_a_snapshot_which_keeps_the_others(o: LocalOperations) -> None:
+    deadline = trio.current_time() + 60
+    for key in ("ended", "fine", "present"):
+        await stored(o, key)
+    await o.meta.commit(AddSnapshot("bucket", "one"), deadline=deadline)
+    for key in ("ended", "present"):
+        await lose(o, key)
+    for key in ("ended", "fine"):
+        await o.meta.commit(DeleteObject("bucket", key), deadline=deadline)
+    deleted = await accept(o, await compare(o))
+    assert [(one.key, one.ended) for one in deleted] == [("present", False), ("ended", True)]
+    assert (await compare(o)).report.objects == []
+    assert (await o.meta.read(GetSnapshots("bucket"), deadline=deadline)).past.kept.objects == 1
 
 
-async def test_exactly_the_lost_versions_and_uploads_are_deleted(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        deadline = trio.current_time() + 60
-        await stored(o, "null")
-        await o.meta.commit(SetVersioning("bucket", "enabled"), deadline=deadline)
-        data = {key: await stored(o, key) for key in ("fine", "null", "old", "thin")}
-        await o.meta.commit(CopyObject("bucket", "old", "bucket", "copy"), deadline=deadline)
-        first = await o.find("old")
-        await lose(o, "old")
-        newer = await stored(o, "old")
-        files_of(o, await chunk_of(o, "thin"))[0].unlink()
-        upload = await o.begin("upload")
-        known = set(rows(o))
-        await o.part(upload, 1, random_bytes(20_000))
-        await settled(o)
-        (part,) = set(rows(o)) - known
-        for file in files_of(o, part):
-            file.unlink()
-        comparison = await compare(o)
-        deleted = await accept(o, comparison)
-        assert [(one.key, one.revision, one.upload_id) for one in deleted] == [
-            ("copy", deleted[0].revision, ""),
-            ("old", first.version.revision, ""),
-            ("upload", 0, upload.upload_id.hex()),
-        ]
-        assert await o.get("old") == newer
-        assert [await o.get(key) for key in ("fine", "null", "thin")] == [data[key] for key in ("fine", "null", "thin")]
-        with pytest.raises(Refused, match="copy"):
-            await o.find("copy")
-        report = (await compare(o)).report
-        assert [one.key for one in report.objects] == ["thin"]
-        assert report.lost == 0
+async def test_exactly_the_lost_versions_and_uploads_are_deleted(o: LocalOperations) -> None:
+    deadline = trio.current_time() + 60
+    await stored(o, "null")
+    await o.meta.commit(SetVersioning("bucket", "enabled"), deadline=deadline)
+    data = {key: await stored(o, key) for key in ("fine", "null", "old", "thin")}
+    await o.meta.commit(CopyObject("bucket", "old", "bucket", "copy"), deadline=deadline)
+    first = await o.find("old")
+    await lose(o, "old")
+    newer = await stored(o, "old")
+    files_of(o, await chunk_of(o, "thin"))[0].unlink()
+    upload = await o.begin("upload")
+    known = set(rows(o))
+    await o.part(upload, 1, random_bytes(20_000))
+    await settled(o)
+    (part,) = set(rows(o)) - known
+    for file in files_of(o, part):
+        file.unlink()
+    comparison = await compare(o)
+    deleted = await accept(o, comparison)
+    assert [(one.key, one.revision, one.upload_id) for one in deleted] == [
+        ("copy", deleted[0].revision, ""),
+        ("old", first.version.revision, ""),
+        ("upload", 0, upload.upload_id.hex()),
+    ]
+    assert await o.get("old") == newer
+    assert [await o.get(key) for key in ("fine", "null", "thin")] == [data[key] for key in ("fine", "null", "thin")]
+    with pytest.raises(Refused, match="copy"):
+        await o.find("copy")
+    report = (await compare(o)).report
+    assert [one.key for one in report.objects] == ["thin"]
+    assert report.lost == 0
 
 
 async def overwrite(o: LocalOperations) -> None:
@@ -362,16 +344,15 @@ async def copy_lost(o: LocalOperations) -> None:
 
 @pytest.mark.parametrize("meanwhile", [overwrite, copy_lost])
 async def test_what_is_whole_again_is_not_deleted(
-    tmp_path: Path, meanwhile: Callable[[LocalOperations], Awaitable[None]]
+    o: LocalOperations, meanwhile: Callable[[LocalOperations], Awaitable[None]]
 ) -> None:
-    async with running_operations(tmp_path) as o:
-        await stored(o, "k", b"known" * 5000)
-        await lose(o, "k")
-        comparison = await compare(o)
-        assert comparison.report.objects_lost == 1
-        await meanwhile(o)
-        assert await accept(o, comparison) == []
-        assert await o.get("k")
+    await stored(o, "k", b"known" * 5000)
+    await lose(o, "k")
+    comparison = await compare(o)
+    assert comparison.report.objects_lost == 1
+    await meanwhile(o)
+    assert await accept(o, comparison) == []
+    assert await o.get("k")
 
 
 async def corrupt_each(o: LocalOperations, key: str, blocks: Sequence[int]) -> str:
@@ -385,37 +366,35 @@ async def corrupt_each(o: LocalOperations, key: str, blocks: Sequence[int]) -> s
 
 
 @pytest.mark.exhaustive
-async def test_a_chunk_with_different_corrupt_blocks_is_not_lost_and_a_repair_rebuilds_it(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        data = {key: await stored(o, key, random_bytes(5 * BLOCK_BYTES + 1)) for key in ("readable", "lost")}
-        readable = await corrupt_each(o, "readable", (0, 1, 5))
-        lost = await corrupt_each(o, "lost", (3, 3, 3))
-        comparison = await compare(o)
-        assert comparison.lost == {(COPIES, bytes.fromhex(lost))}
-        names = tuple(client.name for client in o.disks.clients)
-        assert Fault(readable, 0, 3, corrupt=names, readable=True) in comparison.report.faults
-        assert [one.key for one in await accept(o, comparison)] == ["lost"]
-        assert await o.get("readable") == data["readable"]
+async def test_a_chunk_with_different_corrupt_blocks_is_not_lost_and_a_repair_rebuilds_it(o: LocalOperations) -> None:
+    data = {key: await stored(o, key, random_bytes(5 * BLOCK_BYTES + 1)) for key in ("readable", "lost")}
+    readable = await corrupt_each(o, "readable", (0, 1, 5))
+    lost = await corrupt_each(o, "lost", (3, 3, 3))
+    comparison = await compare(o)
+    assert comparison.lost == {(COPIES, bytes.fromhex(lost))}
+    names = tuple(client.name for client in o.disks.clients)
+    assert Fault(readable, 0, 3, corrupt=names, readable=True) in comparison.report.faults
+    assert [one.key for one in await accept(o, comparison)] == ["lost"]
+    assert await o.get("readable") == data["readable"]
 
-        report = (await compare(o, repair=True)).report
-        assert (report.made, report.equal) == (3, True)
-        assert len(files_of(o, readable)) == 3
-        for client in o.disks.clients:
-            assert await client.report(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
+    report = (await compare(o, repair=True)).report
+    assert (report.made, report.equal) == (3, True)
+    assert len(files_of(o, readable)) == 3
+    for client in o.disks.clients:
+        assert await client.report(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
 
 
-async def test_a_chunk_that_becomes_readable_after_it_was_named_is_not_deleted(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        data = await stored(o, "k", random_bytes(3 * BLOCK_BYTES))
-        files = {file: file.read_bytes() for file in files_of(o, await chunk_of(o, "k"))}
-        await lose(o, "k")
-        comparison = await compare(o)
-        assert comparison.report.objects_lost == 1
-        for file, content in files.items():
-            file.write_bytes(content)
-        await corrupt_each(o, "k", (0, 1, 2))
-        assert await accept(o, comparison) == []
-        assert await o.get("k") == data
+async def test_a_chunk_that_becomes_readable_after_it_was_named_is_not_deleted(o: LocalOperations) -> None:
+    data = await stored(o, "k", random_bytes(3 * BLOCK_BYTES))
+    files = {file: file.read_bytes() for file in files_of(o, await chunk_of(o, "k"))}
+    await lose(o, "k")
+    comparison = await compare(o)
+    assert comparison.report.objects_lost == 1
+    for file, content in files.items():
+        file.write_bytes(content)
+    await corrupt_each(o, "k", (0, 1, 2))
+    assert await accept(o, comparison) == []
+    assert await o.get("k") == data
 
 
 async def test_nothing_is_deleted_while_a_daemon_does_not_respond(tmp_path: Path) -> None:

@@ -12,7 +12,6 @@ from api.admin.disks.movement import copies_needed, leaving, rebalancing, why_ne
 from api.admin.disks.remove import apply_removal, plan_removal
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
-from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.model import Disk
 from tests.api.admin.local_admin import admin_of, disks_of, leave_on, removal
@@ -61,17 +60,12 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
 async def test_a_disk_returns_if_an_upload_ended_while_it_was_removed(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         made = await removal(o)
-        ended = False
 
-        async def end_upload(call: Command | Query) -> None:
-            nonlocal ended
-            if isinstance(call, RemoveDisk) and not ended:
-                ended = True
-                await stored(o, "late")
-                (chunk,) = rows(o)
-                await leave_on(o, 0, chunk)
+        async def end_upload() -> None:
+            await stored(o, "late")
+            await leave_on(o, 0, *rows(o))
 
-        o.meta.before = end_upload
+        o.meta.before = once(RemoveDisk, end_upload)
         with pytest.raises(Refused, match="an upload ended meanwhile"):
             await apply_removal(admin_of(o), without_risk(made))
         assert (await disks_of(o))[0].state == "draining"

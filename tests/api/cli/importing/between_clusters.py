@@ -1,7 +1,7 @@
 """An import from one cluster into another."""
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
+from functools import partial, wraps
 from pathlib import Path
 
 import pytest
@@ -12,14 +12,7 @@ from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
-from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
-
-
-@asynccontextmanager
-async def two_clusters() -> AsyncIterator[tuple[Access, Access]]:
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
-        yield source, target
+from tests.api.whole_cluster import ACCESS, SECRET
 
 
 def run(source: Access, target: Access, *arguments: str) -> Result:
@@ -30,11 +23,14 @@ async def in_thread[T](function: Callable[..., T], *arguments: object) -> T:
     return await trio.to_thread.run_sync(function, *arguments)
 
 
-async def with_clients(test: Callable[[Access, Access, S3Client, S3Client], None]) -> None:
-    """Run a blocking test with two clusters, the source and the target, and then a client of each."""
-    async with two_clusters() as (source, target):
-        with S3Client(source) as of_source, S3Client(target) as of_target:
-            await in_thread(test, source, target, of_source, of_target)
+def blocking(test):
+    """Run a test in a thread, while the clusters of its fixtures run in this one."""
+
+    @wraps(test)
+    async def wrapper(**fixtures):
+        await in_thread(partial(test, **fixtures))
+
+    return wrapper
 
 
 @pytest.fixture(autouse=True)

@@ -5,11 +5,9 @@ from api.cli.importing.report import Report
 from api.cli.importing.run import Options, opened_import
 from api.cli.importing.source import Source
 from api.client.s3 import S3Client
-from tests.api.cli.importing.between_clusters import in_thread
+from tests.api.cli.importing.between_clusters import blocking
 from tests.api.cli.importing.odd_import import _environment, md5  # noqa: F401 - a fixture
 from tests.api.cli.importing.odd_source import Stored, odd_source
-from tests.api.served_cluster import served
-from tests.api.whole_cluster import running_cluster
 
 
 def test_what_has_waited_in_a_buffer_does_not_advance_the_position():
@@ -30,11 +28,11 @@ def test_a_backlog_is_a_gap_and_a_high_rate_is_none():
     assert not all(paused.received(sent_s, sent_s + 5) for sent_s in times)
 
 
-async def test_a_pass_over_changed_keys_lists_no_bucket_and_keeps_the_totals_and_failures():
+@blocking
+def test_a_pass_over_changed_keys_lists_no_bucket_and_keeps_the_totals_and_failures(target):
     good = Stored(b"1", md5(b"1"))
     objects, asked = {"a": good, "a/b": good, "bad": Stored(b"2", good.etag), "c": good}, []
-
-    def test(source, target):
+    with odd_source(objects, instead=asked.append) as source:
         report, origin = Report(), Source("old", lambda: S3Client(source))
         with opened_import(origin, target, ["box"], Options(jobs=1, follows=True), report) as passes:
             passes.run(["box"])
@@ -47,7 +45,3 @@ async def test_a_pass_over_changed_keys_lists_no_bucket_and_keeps_the_totals_and
             passes.run(["box"], {})
         assert (report.count.present, report.deleted, report.verdict(kept_buckets=0)) == (3, 2, "equal to the source")
         assert all("prefix" in one.query for one in asked if {"versions", "list-type"} & one.query.keys())
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        with odd_source(objects, instead=asked.append) as source:
-            await in_thread(test, source, target)

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 from click.testing import CliRunner
 
 from api.access.external import decode_user
@@ -20,9 +19,10 @@ from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import Refused
+from tests.api.cli.importing.between_clusters import blocking
 from tests.api.refusals import raises_code
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET
 from tests.minio_volumes.importing import with_target
 
 LISTING = {"Effect": "Allow", "Action": "s3:List*", "Resource": "arn:aws:s3:::*"}
@@ -100,6 +100,15 @@ def export(tmp_path: Path) -> Path:
     return write_export(tmp_path / "minio-iam-info.zip", ASSETS)
 
 
+@pytest.fixture
+async def operator(cluster, monkeypatch):
+    """The operator port, for commands with the root key."""
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    async with served(cluster, operator=True) as access:
+        yield access
+
+
 def write_export(path: Path, assets: dict[str, Any]) -> Path:
     with zipfile.ZipFile(path, "w") as archive:
         for name, content in assets.items():
@@ -119,46 +128,41 @@ def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bo
 
 
 @pytest.mark.slow
-async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
-
-    def test(access: Access, operator: Access) -> None:
-        monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
-        line = [str(export), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
-        done = CliRunner().invoke(main, ["import", "iam", *line])
-        found = json.loads(done.stdout)
-        assert found["created"] == {"users": 6, "keys": 6, "groups": 1, "policies": 2}, found
-        assert set(found["left_out"]) == {"user a user"}
-        assert done.exit_code == 8
-        with S3Client(access) as root:
-            root.call("PUT", "/box").body()
-            root.call("PUT", "/box/x").body()
-        backup, reader = ("backup-user", "backup-secret"), ("reader", "reader-secret")
-        root_key = ("u4ccRswj62HV3Ifwima7", "ZoEoZdLlzVbOlT9rbhD7ZN7TLyiYXSAlB79uGEge")
-        for (key, secret), method, path, expected in (
-            (backup, "PUT", "/box/y", True),
-            (backup, "GET", "/", True),
-            (reader, "GET", "/box/x", True),
-            (reader, "PUT", "/box/x", False),
-            (root_key, "PUT", "/box/z", True),
-            (("LISTER0123456789", "lister-secret"), "GET", "/box", True),
-            (("LISTER0123456789", "lister-secret"), "GET", "/box/x", False),
-        ):
-            assert allowed(access, key, secret, method, path) == expected, (key, method, path)
-        with raises_code(Refused, "InvalidAccessKeyId"):
-            allowed(access, "former", "former-secret", "GET", "/box/x")
-        again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
-        assert set(again["created"].values()) == {0}
-        assert len(again["existing"]) == 15
-
-    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
-        await trio.to_thread.run_sync(test, access, operator)
+@blocking
+def test_users_keep_their_keys_and_rights(
+    target: Access, operator: Access, export: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
+    line = [str(export), "--endpoint", target.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
+    done = CliRunner().invoke(main, ["import", "iam", *line])
+    found = json.loads(done.stdout)
+    assert found["created"] == {"users": 6, "keys": 6, "groups": 1, "policies": 2}, found
+    assert set(found["left_out"]) == {"user a user"}
+    assert done.exit_code == 8
+    with S3Client(target) as root:
+        root.call("PUT", "/box").body()
+        root.call("PUT", "/box/x").body()
+    backup, reader = ("backup-user", "backup-secret"), ("reader", "reader-secret")
+    root_key = ("u4ccRswj62HV3Ifwima7", "ZoEoZdLlzVbOlT9rbhD7ZN7TLyiYXSAlB79uGEge")
+    for (key, secret), method, path, expected in (
+        (backup, "PUT", "/box/y", True),
+        (backup, "GET", "/", True),
+        (reader, "GET", "/box/x", True),
+        (reader, "PUT", "/box/x", False),
+        (root_key, "PUT", "/box/z", True),
+        (("LISTER0123456789", "lister-secret"), "GET", "/box", True),
+        (("LISTER0123456789", "lister-secret"), "GET", "/box/x", False),
+    ):
+        assert allowed(target, key, secret, method, path) == expected, (key, method, path)
+    with raises_code(Refused, "InvalidAccessKeyId"):
+        allowed(target, "former", "former-secret", "GET", "/box/x")
+    again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
+    assert set(again["created"].values()) == {0}
+    assert len(again["existing"]) == 15
 
 
-async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+@blocking
+def test_what_is_left_out_gives_nobody_more_rights(target: Access, operator: Access, tmp_path: Path) -> None:
     deny = {"Effect": "Deny", "Action": ["s3:GetObject", "s3:ListenNotification"], "Resource": "arn:aws:s3:::a/*"}
     names, secret = ["jürgen", "fine", "direct", "member", "odd-member", "off"], "the-secret"
     assets = {
@@ -174,24 +178,19 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
         "group_mappings": {"all": {"policy": "deleted,list"}, "few": {"policy": "refused"}, "ö": {"policy": "deny"}},
     }
 
-    def test(access: Access, operator: Access) -> None:
-        file = write_export(tmp_path / "x.zip", assets)
-        line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint]
-        assert CliRunner().invoke(main, ["import", "iam", *line]).exit_code == 8
-        for prefix in ("", "of-"):
-            assert allowed(access, f"{prefix}fine", secret, "GET", "/")
-            assert not allowed(access, "of-off", secret, "GET", "/")
-            for name in names[2:-1] if prefix else names[2:]:
-                with raises_code(Refused, "InvalidAccessKeyId"):
-                    allowed(access, prefix + name, secret, "GET", "/")
-
-    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
-        await trio.to_thread.run_sync(test, access, operator)
+    file = write_export(tmp_path / "x.zip", assets)
+    line = [str(file), "--endpoint", target.endpoint, "--operator-endpoint", operator.endpoint]
+    assert CliRunner().invoke(main, ["import", "iam", *line]).exit_code == 8
+    for prefix in ("", "of-"):
+        assert allowed(target, f"{prefix}fine", secret, "GET", "/")
+        assert not allowed(target, "of-off", secret, "GET", "/")
+        for name in names[2:-1] if prefix else names[2:]:
+            with raises_code(Refused, "InvalidAccessKeyId"):
+                allowed(target, prefix + name, secret, "GET", "/")
 
 
-async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_otherwise(tmp_path, monkeypatch):
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+@blocking
+def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_otherwise(target, operator, tmp_path):
     assets = {
         "policies": {"lister": {"Statement": [LISTING]}},
         "users": {name: {"secretKey": "the-secret", "status": "enabled"} for name in ("ann", "Ann")},
@@ -203,15 +202,11 @@ async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_othe
         "group_mappings": {"Dev": {"policy": "lister"}, "ops": {"policy": "lister"}},
     }
 
-    def test(access, operator):
-        file = write_export(tmp_path / "x.zip", assets)
-        line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
-        left_out = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)["left_out"]
-        assert left_out.keys() == {"user Ann", "group Dev"}
-        assert not allowed(access, "ann", "the-secret", "GET", "/")
-
-    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
-        await trio.to_thread.run_sync(test, access, operator)
+    file = write_export(tmp_path / "x.zip", assets)
+    line = [str(file), "--endpoint", target.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
+    left_out = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)["left_out"]
+    assert left_out.keys() == {"user Ann", "group Dev"}
+    assert not allowed(target, "ann", "the-secret", "GET", "/")
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from api.client.s3 import S3Client
 from api.s3.protocol import xml
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
-from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
+from tests.api.cli.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import put
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
@@ -82,25 +82,20 @@ async def test_transitions_are_copied_once_their_class_is_defined():
 
 
 @pytest.mark.exhaustive
-async def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules():
-    async with two_clusters() as (source, target):
+@blocking
+def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules(source, target, old, new):
+    def imported(days):
+        rules = document(f"<ID>all</ID>{ON}<Filter/><Expiration><Days>{days}</Days></Expiration>")
+        old.send("PUT", "/box", rules, {"lifecycle": ""}).body()
+        return json.loads(run(source, target, "--json").stdout)["not_copied"]
 
-        def imported(old, days):
-            rules = document(f"<ID>all</ID>{ON}<Filter/><Expiration><Days>{days}</Days></Expiration>")
-            old.send("PUT", "/box", rules, {"lifecycle": ""}).body()
-            return json.loads(run(source, target, "--json").stdout)["not_copied"]
-
-        def test():
-            with S3Client(source) as old, S3Client(target) as new:
-                for client, key in ((old, "theirs"), (new, "ours")):
-                    client.call("PUT", "/box").body()
-                    put(client, "box", key, key.encode())
-                [line] = imported(old, 1)
-                assert "could delete objects that were not imported, such as 'ours'" in line
-                new.call("DELETE", "/box/ours").body()
-                assert imported(old, 1) == []
-                put(new, "box", "later", b"x")
-                assert imported(old, 365) == []
-                assert "<Days>365</Days>" in read(new, "lifecycle")
-
-        await in_thread(test)
+    for client, key in ((old, "theirs"), (new, "ours")):
+        client.call("PUT", "/box").body()
+        put(client, "box", key, key.encode())
+    [line] = imported(1)
+    assert "could delete objects that were not imported, such as 'ours'" in line
+    new.call("DELETE", "/box/ours").body()
+    assert imported(1) == []
+    put(new, "box", "later", b"x")
+    assert imported(365) == []
+    assert "<Days>365</Days>" in read(new, "lifecycle")

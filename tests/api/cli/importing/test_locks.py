@@ -12,10 +12,11 @@ from api.cli.importing.report import Report
 from api.cli.importing.run import Options, run_import
 from api.cli.importing.source import Source
 from api.cli.importing.workers import Workers
+from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.s3.formats.locks import BYPASS
 from cluster.config import S3Config
-from tests.api.cli.importing.between_clusters import _environment, in_thread, read, run, two_clusters  # noqa: F401 - a fixture
+from tests.api.cli.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.api.s3.example_requests import HOLD, RETENTION
 from tests.api.s3.local_dialect import md5
@@ -26,58 +27,53 @@ from tests.api.whole_cluster import running_cluster
 
 
 @pytest.mark.exhaustive
-async def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened() -> None:
-    async with two_clusters() as (source, target):
+@blocking
+def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened(
+    source: Access, target: Access, old: S3Client, new: S3Client
+) -> None:
+    old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
+    put(old, "box", "free", b"x")
+    put(old, "box", "held", b"x", content_md5=md5(b"x"), **{HELD: "ON"})
+    put_parts(old, "box", "parts", b"x", **retained("GOVERNANCE"))
+    document = default("<Mode>COMPLIANCE</Mode><Days>9</Days>")
+    old.send("PUT", "/box", document.encode(), {"object-lock": ""}).body()
+    put(old, "box", "by default", b"x")
+    assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
+    assert list(content(new, "box")) == list(content(old, "box"))
+    assert read(new, "object-lock") == read(old, "object-lock")
 
-        def test() -> None:
-            with S3Client(source) as old, S3Client(target) as new:
-                old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
-                put(old, "box", "free", b"x")
-                put(old, "box", "held", b"x", content_md5=md5(b"x"), **{HELD: "ON"})
-                put_parts(old, "box", "parts", b"x", **retained("GOVERNANCE"))
-                document = default("<Mode>COMPLIANCE</Mode><Days>9</Days>")
-                old.send("PUT", "/box", document.encode(), {"object-lock": ""}).body()
-                put(old, "box", "by default", b"x")
-                assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
-                assert list(content(new, "box")) == list(content(old, "box"))
-                assert read(new, "object-lock") == read(old, "object-lock")
+    stronger = RETENTION.format("COMPLIANCE", LATE).encode()
+    old.send("PUT", "/box/parts", stronger, {"retention": ""}, {BYPASS: "true"}).body()
+    old.send("PUT", "/box/free", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
+    put(old, "box", "later", b"x")
+    assert set(json.loads(run(source, target, "--json").stdout)["errors"]) == {"box/parts", "box/free"}
+    assert json.loads(run(source, target, "--tags", "--json").stdout)["retagged"] == 2
+    assert list(content(new, "box")) == list(content(old, "box"))
 
-                stronger = RETENTION.format("COMPLIANCE", LATE).encode()
-                old.send("PUT", "/box/parts", stronger, {"retention": ""}, {BYPASS: "true"}).body()
-                old.send("PUT", "/box/free", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
-                put(old, "box", "later", b"x")
-                assert set(json.loads(run(source, target, "--json").stdout)["errors"]) == {"box/parts", "box/free"}
-                assert json.loads(run(source, target, "--tags", "--json").stdout)["retagged"] == 2
-                assert list(content(new, "box")) == list(content(old, "box"))
-
-                old.send("PUT", "/box/held", HOLD.format("OFF").encode(), {"legal-hold": ""}).body()
-                assert "weaker lock" in json.loads(run(source, target, "--tags", "--json").stdout)["errors"]["box/held"]
-                assert b"ON" in new.call("GET", "/box/held", query={"legal-hold": ""}).body()
-
-        await in_thread(test)
+    old.send("PUT", "/box/held", HOLD.format("OFF").encode(), {"legal-hold": ""}).body()
+    assert "weaker lock" in json.loads(run(source, target, "--tags", "--json").stdout)["errors"]["box/held"]
+    assert b"ON" in new.call("GET", "/box/held", query={"legal-hold": ""}).body()
 
 
 @pytest.mark.exhaustive
-async def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go() -> None:
-    async with two_clusters() as (source, target):
-
-        def test() -> None:
-            with S3Client(source) as old, S3Client(target) as new, Record("a", "b") as record:
-                old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
-                put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
-                for key in ("key", "other"):
-                    put(old, "box", key, b"y")
-                report, workers = Report(), Workers(2, lambda: S3Client(source), lambda: S3Client(target))
-                following = Import(old, new, workers, record, report, deletes=True)
-                following.run(["box"])
-                for one in versions_of(old, "box", "key"):
-                    old.call("DELETE", "/box/key", query={"versionId": one.version_id}, headers={BYPASS: "true"}).body()
-                following.run(["box"])
-                [kept] = versions_of(new, "box", "key")
-                assert report.deleted == 1
-                assert "under governance retention" in report.failed.first[f"box/key version {kept.version_id}"]
-
-        await in_thread(test)
+@blocking
+def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go(
+    source: Access, target: Access, old: S3Client, new: S3Client
+) -> None:
+    with Record("a", "b") as record:
+        old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
+        put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
+        for key in ("key", "other"):
+            put(old, "box", key, b"y")
+        report, workers = Report(), Workers(2, lambda: S3Client(source), lambda: S3Client(target))
+        following = Import(old, new, workers, record, report, deletes=True)
+        following.run(["box"])
+        for one in versions_of(old, "box", "key"):
+            old.call("DELETE", "/box/key", query={"versionId": one.version_id}, headers={BYPASS: "true"}).body()
+        following.run(["box"])
+        [kept] = versions_of(new, "box", "key")
+        assert report.deleted == 1
+        assert "under governance retention" in report.failed.first[f"box/key version {kept.version_id}"]
 
 
 async def test_ownership_and_block_replace_the_defaults_of_a_cluster_with_acls() -> None:

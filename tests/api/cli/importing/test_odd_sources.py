@@ -11,6 +11,7 @@ from api.cli.importing.listing import keys
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from tests.api.cli.importing.between_clusters import blocking
 from tests.api.cli.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.odd_source import Stored, odd_source
 from tests.api.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
@@ -21,33 +22,28 @@ from tests.seeded import random_bytes
 
 @pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])
 @pytest.mark.exhaustive
-async def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(error: str) -> None:
+@blocking
+def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(target: Access, error: str) -> None:
     stored = Stored(b"0123456789", f"{'e' * 32}-2", first_part_bytes=4, part_error=error)
 
-    def test(target: Access) -> None:
-        with odd_source({"x": stored}) as source, S3Client(target) as client:
-            assert run(source, target).exit_code == 0
-            assert client.call("GET", "/odd/x").body() == stored.body
-            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        await trio.to_thread.run_sync(test, target)
+    with odd_source({"x": stored}) as source, S3Client(target) as client:
+        assert run(source, target).exit_code == 0
+        assert client.call("GET", "/odd/x").body() == stored.body
+        assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
 
 
-async def test_a_bucket_with_a_reserved_name_does_not_stop_the_others() -> None:
-    def test(target: Access) -> None:
-        with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
-            done = CliRunner().invoke(
-                main, ["import", "s3", source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
-            )
-            found = json.loads(done.stdout)
-            assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["a-s3alias"])
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        await trio.to_thread.run_sync(test, target)
+@blocking
+def test_a_bucket_with_a_reserved_name_does_not_stop_the_others(target: Access) -> None:
+    with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
+        done = CliRunner().invoke(
+            main, ["import", "s3", source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
+        )
+        found = json.loads(done.stdout)
+        assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["a-s3alias"])
 
 
-async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
+@blocking
+def test_headers_that_are_not_printable_ascii_keep_their_bytes(target: Access) -> None:
     texts = {
         "content-disposition": 'attachment; filename="Åü%20.txt"',
         "content-type": "text/plain; name=à",
@@ -56,19 +52,16 @@ async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
     }
     headers = {name: text.encode().decode("latin-1") for name, text in texts.items()}
 
-    def test(target: Access) -> None:
-        with odd_source({"x": Stored(b"x", md5(b"x"), headers)}) as source, S3Client(target) as client:
-            done = run(source, target)
-            assert done.exit_code == 0, done.output
-            found = client.call("HEAD", "/odd/x").headers
-            assert {name: found[name] for name in headers} == headers
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        await trio.to_thread.run_sync(test, target)
+    with odd_source({"x": Stored(b"x", md5(b"x"), headers)}) as source, S3Client(target) as client:
+        done = run(source, target)
+        assert done.exit_code == 0, done.output
+        found = client.call("HEAD", "/odd/x").headers
+        assert {name: found[name] for name in headers} == headers
 
 
 @pytest.mark.exhaustive
-async def test_each_object_is_verified() -> None:
+@blocking
+def test_each_object_is_verified(target: Access) -> None:
     kms = {"x-amz-server-side-encryption": "aws:kms"}
     large = random_bytes(11 << 20)
     parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]
@@ -85,35 +78,32 @@ async def test_each_object_is_verified() -> None:
         "wrong": Stored(b"wrong", md5(b"right")),
     }
 
-    def test(target: Access) -> None:
-        with odd_source(objects) as source, S3Client(target) as client:
-            done = run(source, target)
-            assert "errors" in done.stdout, done.output
-            found = json.loads(done.stdout)
-            assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
-            assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
-            assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 objects)"])
-            assert found["read_twice"] == 2
-            stored = {key: versions[0] for key, versions in keys(client, "odd")}
-            assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
-            assert stored["parts"].etag == of_parts
-            for key in stored:
-                assert client.call("GET", f"/odd/{key.replace(' ', '%20')}").body() == objects[key].body
-                mode = client.call("HEAD", f"/odd/{key.replace(' ', '%20')}").headers["x-amz-server-side-encryption"]
-                assert mode == ("aws:kms" if key.startswith("encrypted") else None)
-            name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
-            assert name == "=?UTF-8?B?w7w=?="
-            assert json.loads(run(source, target).stdout)["equal"] == 4
-        with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
-            assert json.loads(run(source, target).stdout)["copied"] == 1
-        with odd_source({"d": objects["umlaut"], "c": objects["umlaut"]}) as source:  # out of order
-            assert [json.loads(run(source, target).stdout)["copied"] for _ in range(2)] == [2, 0]
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        await trio.to_thread.run_sync(test, target)
+    with odd_source(objects) as source, S3Client(target) as client:
+        done = run(source, target)
+        assert "errors" in done.stdout, done.output
+        found = json.loads(done.stdout)
+        assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
+        assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
+        assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 objects)"])
+        assert found["read_twice"] == 2
+        stored = {key: versions[0] for key, versions in keys(client, "odd")}
+        assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
+        assert stored["parts"].etag == of_parts
+        for key in stored:
+            assert client.call("GET", f"/odd/{key.replace(' ', '%20')}").body() == objects[key].body
+            mode = client.call("HEAD", f"/odd/{key.replace(' ', '%20')}").headers["x-amz-server-side-encryption"]
+            assert mode == ("aws:kms" if key.startswith("encrypted") else None)
+        name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
+        assert name == "=?UTF-8?B?w7w=?="
+        assert json.loads(run(source, target).stdout)["equal"] == 4
+    with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
+        assert json.loads(run(source, target).stdout)["copied"] == 1
+    with odd_source({"d": objects["umlaut"], "c": objects["umlaut"]}) as source:  # out of order
+        assert [json.loads(run(source, target).stdout)["copied"] for _ in range(2)] == [2, 0]
 
 
-async def test_parts_that_are_damaged_at_the_source_are_not_stored() -> None:
+@blocking
+def test_parts_that_are_damaged_at_the_source_are_not_stored(target: Access) -> None:
     etag, damaged = md5(hashlib.md5(b"right").digest()), (b"wrong",)
     objects = {
         "damaged": Stored(b"wrong", f"{etag}-1", parts=damaged),
@@ -123,19 +113,15 @@ async def test_parts_that_are_damaged_at_the_source_are_not_stored() -> None:
         "whole": Stored(b"wrong", md5(b"right")),
     }
 
-    def test(target: Access) -> None:
-        with odd_source(objects) as source, S3Client(target) as client:
-            done = run(source, target)
-            found = json.loads(done.stdout)
-            assert (done.exit_code, found["read_twice"], set(found["errors"])) == (8, 2, {"odd/damaged", "odd/whole"})
-            assert found["errors"]["odd/damaged"].startswith("ChecksumMismatch")
-            assert [key for key, _ in keys(client, "odd")] == ["encrypted", "good", "other count"]
-            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
-            done = run(source, target, "--opaque-etags")
-            assert (done.exit_code, json.loads(done.stdout)["read_twice"]) == (0, 2)
-
-    async with running_cluster() as cluster, served(cluster) as target:
-        await trio.to_thread.run_sync(test, target)
+    with odd_source(objects) as source, S3Client(target) as client:
+        done = run(source, target)
+        found = json.loads(done.stdout)
+        assert (done.exit_code, found["read_twice"], set(found["errors"])) == (8, 2, {"odd/damaged", "odd/whole"})
+        assert found["errors"]["odd/damaged"].startswith("ChecksumMismatch")
+        assert [key for key, _ in keys(client, "odd")] == ["encrypted", "good", "other count"]
+        assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
+        done = run(source, target, "--opaque-etags")
+        assert (done.exit_code, json.loads(done.stdout)["read_twice"]) == (0, 2)
 
 
 async def test_an_encrypted_object_waits_for_its_key_and_parts_are_verified_under_a_default_key(monkeypatch) -> None:

@@ -5,6 +5,7 @@ import json
 import zlib
 from base64 import b64encode
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -17,7 +18,7 @@ from api.cli.importing.source import Source
 from api.cli.importing.transfer import Transfer
 from api.client.s3 import S3Client
 from api.s3.formats.originals import QUIET
-from tests.api.cli.importing.between_clusters import _environment, in_thread, two_clusters  # noqa: F401 - a fixture
+from tests.api.cli.importing.between_clusters import _environment, blocking, in_thread  # noqa: F401 - a fixture
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.api.cli.importing.odd_import import md5
 from tests.api.cli.importing.odd_source import Stored, listing, odd_source
@@ -35,16 +36,11 @@ def imported(source, target, **options):
     return run_import(source_of(source), target, ["box"], Options(jobs=1, **options))
 
 
-def with_two_clusters(test):
-    """Run a blocking test with clients of two clusters, the first of which has the bucket `box`, and an import."""
-
-    async def wrapper(monkeypatch):
-        async with two_clusters() as (source, target):
-            with S3Client(source) as old, S3Client(target) as new:
-                await in_thread(old.headers, "PUT", "/box")
-                await in_thread(test, old, new, lambda **more: imported(source, target, **more), monkeypatch)
-
-    return wrapper
+@pytest.fixture
+async def run(source, target, old):
+    """Imports the bucket `box`, which the source has."""
+    await in_thread(old.headers, "PUT", "/box")
+    return partial(imported, source, target)
 
 
 def assert_equal(old, new, report):
@@ -52,7 +48,7 @@ def assert_equal(old, new, report):
     assert list(content(new, "box")) == list(content(old, "box"))
 
 
-@with_two_clusters
+@blocking
 def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_an_event(old, new, run, monkeypatch):
     def call(client, method, path, *, plain=S3Client.call, **options):
         is_upload = {"uploads", "partNumber"} & options.get("query", {}).keys()
@@ -73,8 +69,8 @@ def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_
 
 
 @pytest.mark.exhaustive
-@with_two_clusters
-def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old, new, run, monkeypatch):
+@blocking
+def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old, new, run):
     set_versioning(old, "box", "Enabled")
     lock = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
     old.send("PUT", "/box", lock, {"object-lock": ""}).body()
@@ -91,7 +87,7 @@ def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old,
 
 
 @pytest.mark.exhaustive
-@with_two_clusters
+@blocking
 def test_a_copy_that_was_stored_just_before_a_kill_follows_its_original(old, new, run, monkeypatch):
     def killed(transfer, plain=Transfer.run):
         plain(transfer)
@@ -106,7 +102,7 @@ def test_a_copy_that_was_stored_just_before_a_kill_follows_its_original(old, new
 
 
 @pytest.mark.exhaustive
-@with_two_clusters
+@blocking
 def test_an_import_with_new_ids_continues_and_names_its_earlier_copies(old, new, run, monkeypatch):
     set_versioning(old, "box", "Enabled")
     put(old, "box", "a", b"1")
@@ -135,30 +131,28 @@ async def test_a_low_level_and_a_missing_right_are_named(level, reason):
     assert "equal" not in report.verdict(kept_buckets=0)
 
 
-async def test_a_wrong_checksum_is_named_in_every_run_and_fails_an_object_that_has_no_md5():
+async def test_a_wrong_checksum_is_named_in_every_run_and_fails_an_object_that_has_no_md5(target):
     wrong = {"x-amz-checksum-crc32": b64encode(zlib.crc32(b"2").to_bytes(4)).decode()}
     objects = {"md5": Stored(b"1", md5(b"1"), wrong), "opaque": Stored(b"1", "opaque", wrong)}
-    async with running_cluster() as cluster, served(cluster) as target:
-        with odd_source(objects) as source:
-            for _ in range(2):
-                report = await in_thread(imported, source, target)
-                assert (report.equal, report.count.altered, list(report.failed.first)) == (0, 1, ["box/opaque"])
-                assert report.not_copied[0].startswith("checksums")
+    with odd_source(objects) as source:
+        for _ in range(2):
+            report = await in_thread(imported, source, target)
+            assert (report.equal, report.count.altered, list(report.failed.first)) == (0, 1, ["box/opaque"])
+            assert report.not_copied[0].startswith("checksums")
 
 
-async def test_a_plan_refuses_what_exceeds_the_free_space_or_a_quota():
+async def test_a_plan_refuses_what_exceeds_the_free_space_or_a_quota(cluster, target):
     objects = {"a": Stored(b"12", md5(b"12"))}
     huge = listing(objects, has_versions=True).replace(b">2<", b">%d<" % (1 << 55))
 
     def instead(asked):
         return (200, huge, {}) if asked.bucket == "huge" and "versions" in asked.query else None
 
-    async with running_cluster() as cluster, served(cluster) as target:
-        await cluster.put("/buckets/default/quota", json.dumps({"bytes_max": 1}).encode())
-        with odd_source(objects, instead=instead) as source:
-            for bucket, words in (("box", ""), ("huge", "do not fit"), ("default", "quota")):
-                plan = await in_thread(plan_import, source_of(source), target, [bucket])
-                assert (plan.is_possible, words in plan.lack_of_space) == (not words, True)
+    await cluster.put("/buckets/default/quota", json.dumps({"bytes_max": 1}).encode())
+    with odd_source(objects, instead=instead) as source:
+        for bucket, words in (("box", ""), ("huge", "do not fit"), ("default", "quota")):
+            plan = await in_thread(plan_import, source_of(source), target, [bucket])
+            assert (plan.is_possible, words in plan.lack_of_space) == (not words, True)
 
 
 def test_the_space_counts_replicas_and_parity():

@@ -1,13 +1,11 @@
 """No listing makes an import lose an object or say "equal" wrongly, and no single answer ends the import."""
 
 import hashlib
-import inspect
 import json
 import time
 from email.utils import formatdate
 
 import pytest
-import trio
 from click.testing import CliRunner
 
 from api.cli.importing import s3_command
@@ -15,28 +13,19 @@ from api.cli.importing.listing import keys
 from api.cli.importing.source import SourceClient
 from api.cli.importing.transfer import Copied, Transfer
 from api.cli.main import main
-from api.client.s3 import S3Client
 from api.s3.protocol import xml
+from tests.api.cli.importing.between_clusters import blocking
 from tests.api.cli.importing.buckets import put
 from tests.api.cli.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
 from tests.api.cli.importing.odd_source import Stored, listing, odd_source, refusal
-from tests.api.served_cluster import served
-from tests.api.whole_cluster import running_cluster
 from tests.seeded import random_bytes
 
 AT_ONCE = {"Retry-After": "0"}
 
 
-def with_cluster(test):
-    """Run a blocking test in a thread, with a client of a new cluster."""
-
-    async def wrapper(monkeypatch):
-        async with running_cluster() as cluster, served(cluster) as target:
-            with S3Client(target) as client:
-                more = (monkeypatch,) if "monkeypatch" in inspect.signature(test).parameters else ()
-                await trio.to_thread.run_sync(test, client, *more)
-
-    return wrapper
+@pytest.fixture
+def here(new):
+    return new
 
 
 def stored(body, **more):
@@ -70,7 +59,7 @@ def is_listing(asked):
     return "versions" in asked.query or "list-type" in asked.query
 
 
-@with_cluster
+@blocking
 def test_objects_are_copied_and_followed_if_the_listing_has_other_etags(here, monkeypatch):
     objects = {
         "big": stored(b"big", listed_etag=f"{'a' * 32}-2"),
@@ -91,8 +80,7 @@ def test_objects_are_copied_and_followed_if_the_listing_has_other_etags(here, mo
         assert bodies(here) == {"big": b"overwritten", "photos/": b""}
 
 
-@with_cluster
-@pytest.mark.exhaustive
+@blocking
 def test_a_copy_is_deleted_only_when_head_says_that_the_object_is_gone(here, monkeypatch):
     objects = {key: stored(b"1") for key in ("a", "b", "c")}
     hidden, head = {"versions": {"b"}, "list-type": set()}, {}
@@ -119,7 +107,7 @@ def test_a_copy_is_deleted_only_when_head_says_that_the_object_is_gone(here, mon
         assert list(bodies(here)) == ["a", "c"]
 
 
-@with_cluster
+@blocking
 def test_versions_that_a_listing_skips_between_pages_are_found_by_their_keys(here, monkeypatch):
     monkeypatch.setattr("api.cli.importing.listing.PAGE_KEYS", 2)
     versions = [("a/", "1"), ("a/x", "2"), ("a/x", "1"), ("b", "1")]
@@ -140,8 +128,7 @@ def test_versions_that_a_listing_skips_between_pages_are_found_by_their_keys(her
         assert "the source may have more versions" in followed(source, here, monkeypatch)
 
 
-@with_cluster
-@pytest.mark.exhaustive
+@blocking
 def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
     objects = {"a": stored(b"1")}
     with odd_source(objects) as source:
@@ -155,7 +142,7 @@ def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
         assert "2 more are in this cluster" in followed(source, here, monkeypatch)
 
 
-@with_cluster
+@blocking
 def test_an_import_is_incomplete_if_minio_refuses_the_search_for_hidden_keys(here, monkeypatch):
     monkeypatch.setattr("api.cli.importing.inventory.is_minio", lambda *_: True)
 
@@ -172,7 +159,7 @@ def test_an_import_is_incomplete_if_minio_refuses_the_search_for_hidden_keys(her
         imported(source, here)
 
 
-@with_cluster
+@blocking
 def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch):
     def instead(asked):
         is_allowed = "list-type" in asked.query or (asked.key and not asked.query)
@@ -186,7 +173,7 @@ def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch)
         assert followed(source, here, monkeypatch).startswith("all listed objects copied, but the source may have more")
 
 
-@with_cluster
+@blocking
 def test_an_import_is_incomplete_if_only_the_id_of_an_object_shows_that_there_are_versions(here):
     def instead(asked):
         if asked.method == "HEAD" and asked.key == "a":
@@ -198,8 +185,7 @@ def test_an_import_is_incomplete_if_only_the_id_of_an_object_shows_that_there_ar
         assert bodies(here) == {"a": b"1"}
 
 
-@with_cluster
-@pytest.mark.exhaustive
+@blocking
 def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here, monkeypatch):
     def instead(asked):
         if "versioning" in asked.query:
@@ -216,8 +202,7 @@ def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here,
     assert bodies(here) == {"b": b"1"}
 
 
-@with_cluster
-@pytest.mark.exhaustive
+@blocking
 def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
     answers = {
         "denied": refusal(403, "AccessDenied"),
@@ -244,7 +229,7 @@ def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
         assert tuple(each["name"] for each in planned if "error" in each) == buckets
 
 
-@with_cluster
+@blocking
 def test_one_of_the_two_listings_is_enough(here):
     for number, failing in enumerate(("versions", "list-type"), 1):
 
@@ -256,7 +241,7 @@ def test_one_of_the_two_listings_is_enough(here):
         assert len(bodies(here)) == number
 
 
-@with_cluster
+@blocking
 def test_each_bucket_is_read_in_its_region_with_the_session_token(here, monkeypatch):
     monkeypatch.setenv("SOURCE_SESSION_TOKEN", "token/+=")
 
@@ -299,7 +284,7 @@ def test_a_throttled_request_waits_as_long_as_the_source_asks(status, code):
 
 
 @pytest.mark.exhaustive
-@with_cluster
+@blocking
 def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(here, monkeypatch):
     monkeypatch.setattr("api.cli.importing.buckets.why_no_originals", lambda *_: "level 4")
     parts = (random_bytes(5 << 20), random_bytes(100), random_bytes(1 << 20), b"end")
@@ -319,7 +304,7 @@ def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(her
         assert imported(source, here, exit_code=8)["altered"] == 1
 
 
-@with_cluster
+@blocking
 def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
     grants = [
         xml.group("Grant", xml.group("Grantee", xml.element("ID", who)), xml.element("Permission", "FULL_CONTROL"))
@@ -342,7 +327,7 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
         assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()
 
 
-@with_cluster
+@blocking
 def test_an_object_that_is_listed_but_not_served_has_failed(here):
     objects = {key: stored(b"1") for key in ("a//b", "c", "deleted")} | {"folder/": stored(b"")}
 
@@ -356,7 +341,7 @@ def test_an_object_that_is_listed_but_not_served_has_failed(here):
     assert (found["at_source"], found["present"], list(found["errors"])) == (2, 1, ["odd/a//b"])
 
 
-@with_cluster
+@blocking
 def test_delete_markers_that_are_listed_after_all_versions_get_their_places(here):
     listed = [  # kind, key, second, whether it is the latest
         ("Version", "a", 1, False),
@@ -383,7 +368,7 @@ def test_delete_markers_that_are_listed_after_all_versions_get_their_places(here
     assert markers == {"a": [False, True], "b": [False, True, False]}
 
 
-@with_cluster
+@blocking
 def test_all_pages_of_buckets_are_read_and_another_document_is_no_empty_store(here):
     def page(name, *more):
         buckets = xml.group("Buckets", xml.group("Bucket", xml.element("Name", name)))
@@ -401,7 +386,7 @@ def test_all_pages_of_buckets_are_read_and_another_document_is_no_empty_store(he
         assert json.loads(CliRunner().invoke(main, ["import", "s3", *words]).stdout)["error"]["code"] == "BadListing"
 
 
-@with_cluster
+@blocking
 def test_follow_that_is_stopped_in_its_first_pass_is_incomplete(here, monkeypatch):
     def interrupt(*_):
         raise KeyboardInterrupt

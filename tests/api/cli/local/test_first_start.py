@@ -83,7 +83,11 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     ("given", "address", "listen"),
     [
+        ({}, "", "127.0.0.1"),
+        ({"former_listen": "127.0.0.1"}, "", "127.0.0.1"),
         ({"former_listen": "10.0.0.1"}, "10.0.0.1", "127.0.0.1"),
+        ({"former_listen": "10.0.0.1", "transport": "tcp", "members": "5", "chunkds": 2}, "10.0.0.1", "127.0.0.1"),
+        ({"former_listen": "10.0.0.1", "transport": "unix"}, "", "10.0.0.1"),
         ({"former_listen": "10.0.0.1", "insecure_listen": True}, "", "10.0.0.1"),
         ({"former_listen": "0.0.0.0"}, "", "0.0.0.0"),
         ({"listen": "10.0.0.1"}, "", "10.0.0.1"),
@@ -91,9 +95,12 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
     ],
 )
 def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
-    shape = new_shape(given)
+    unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "former_listen"))
+    shape = new_shape(unset | {"insecure_listen": False} | given)
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
-    assert (shape.transport, shape.chunkds) == (("tcp", 1) if address else ("unix", 3))
+    transport, chunkds = ("tcp", 1) if address else ("unix", 3)
+    assert (shape.transport, shape.chunkds) == (transport, given.get("chunkds", chunkds))
+    assert shape.members == int(given.get("members", 3))
 
 
 @pytest.mark.parametrize(

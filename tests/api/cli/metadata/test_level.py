@@ -12,6 +12,7 @@ from api.cli.metadata.level import raise_to
 from cluster.errors import OutcomeUnknown
 from cluster.identity import OPERATOR_NAME
 from cluster.local.create import Shape, create
+from cluster.local.restored import RESTORED_FILE
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.results import Result
@@ -49,6 +50,7 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
 @pytest.mark.probe
 def test_all_members_of_a_new_cluster_start_at_the_highest_level_with_equal_rows(tmp_path: Path) -> None:
     config = create(tmp_path / "new", Shape(members=3, chunkds=1))
+    assert not config.path(RESTORED_FILE).exists()
     facts = []
     for member in config.member:
         directory = store_directory(config, member)

@@ -15,7 +15,6 @@ from cluster.config import FILE_NAME, TcpAddress, address, load
 from cluster.disk import lock_folder
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_cluster_key, make_credentials, read_cluster_key, read_credentials
-from cluster.local.create import Shape, create
 from cluster.local.restored import RESTORED_FILE
 from cluster.local.supervisor import locked
 from cluster.sealing import Sealer
@@ -76,6 +75,9 @@ def test_a_restore_creates_a_new_cluster_and_reports_lost_keys(old: Path, tmp_pa
     for file in ("cluster.key", "credentials.json"):
         assert (tmp_path / "new" / file).stat().st_mode & 0o777 == 0o600
     assert "ClusterExists" in run("restore", old / "file", tmp_path / "new", code=CommandExit.REFUSED).stderr
+
+    (tmp_path / "new" / FILE_NAME).rename(tmp_path / "new" / f".{FILE_NAME}.draft")  # as just before the end
+    assert restore(old, tmp_path / "new")["cluster_id"] != found["cluster_id"], "an interrupted restore starts anew"
 
 
 def test_with_the_old_key_files_only_undecryptable_keys_are_lost(old: Path, tmp_path: Path) -> None:
@@ -142,15 +144,10 @@ def test_an_adopted_disk_is_added_to_the_configuration_with_its_path(old: Path, 
     assert "it was before" in again
     assert load(tmp_path / "new" / FILE_NAME) == config
 
-
-def test_adopting_a_moved_disk_again_updates_its_path(old: Path, tmp_path: Path) -> None:
-    restore(old, tmp_path / "new")
-    prepare(tmp_path / "here", OLD, disk_id(1).hex())
-    run("adopt", tmp_path / "here", "--dir", tmp_path / "new")
-    (tmp_path / "here").rename(tmp_path / "there")
-    run("adopt", tmp_path / "there", "--dir", tmp_path / "new")
-    (node,) = load(tmp_path / "new" / FILE_NAME).chunkd
-    assert (node.name, node.directory) == ("n", str(tmp_path / "there"))
+    (tmp_path / "old-1").rename(tmp_path / "moved")
+    run("adopt", tmp_path / "moved", "--dir", tmp_path / "new")
+    paths = sorted((node.name, node.directory) for node in load(tmp_path / "new" / FILE_NAME).chunkd)
+    assert paths == [("m", "second"), ("n", str(tmp_path / "moved"))]
 
 
 def test_a_disk_unknown_to_the_metadata_is_adopted_only_from_the_old_cluster(old: Path, tmp_path: Path) -> None:
@@ -225,17 +222,3 @@ def test_with_tcp_an_adopted_daemon_gets_a_certificate_and_new_disks_are_kept(ol
     assert [node.name for node in config.chunkd] == ["chunk-1", "n"]
     assert isinstance(address(config.chunkd[1].listen), TcpAddress)
     assert (tmp_path / "new" / "tls" / "n.key").stat().st_mode & 0o777 == 0o600
-
-
-def test_an_interrupted_restore_starts_from_scratch(old: Path, tmp_path: Path) -> None:
-    first = restore(old, tmp_path / "new")
-    (tmp_path / "new" / FILE_NAME).rename(
-        tmp_path / "new" / f".{FILE_NAME}.draft"
-    )  # the state just before the restore is complete
-    second = restore(old, tmp_path / "new")
-    assert second["cluster_id"] != first["cluster_id"]
-
-
-def test_a_new_cluster_has_no_record_of_a_restore(tmp_path: Path) -> None:
-    create(tmp_path / "c", Shape(members=1, chunkds=1))
-    assert not (tmp_path / "c" / RESTORED_FILE).exists()

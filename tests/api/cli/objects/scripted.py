@@ -10,7 +10,7 @@ from tests.api.client.http_script import Script, Step, answering
 KEYS = {"AWS_ACCESS_KEY_ID": "ROOT", "AWS_SECRET_ACCESS_KEY": "root-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
 
 
-def run_on(script: Script, *arguments: str, given: str | None = None) -> Result:
+def run_on(script: Script, *arguments: str, given: str | bytes | None = None) -> Result:
     """Run a command against the scripted server."""
     return invoke(*arguments, "--endpoint", script.endpoint, code=None, env=KEYS, given=given)
 

@@ -115,9 +115,10 @@ def listed(name: str, rights: list[str] | None, **keys: dict[str, Any]) -> dict[
 
 def test_all_pages_are_listed_with_rights_and_keys() -> None:
     narrow = {"active": False, "expires": "2030", "used": "2026", "description": "web", "rights": "read on music"}
+    bob = listed("Bob", None) | {"arn": "arn:aws:iam::1:user/Bob"}
     pages = (
         {"users": [listed("ann", ["all in its own account"], AK1={}, AK2={})], "next": "ann"},
-        {"users": [listed("App", ["read on music", "policy P"], AK3=narrow), listed("Bob", None)], "next": None},
+        {"users": [listed("App", ["read on music", "policy P"], AK3=narrow), bob], "next": None},
     )
     steps = [answering(200, json.dumps(page).encode()) for page in pages]
     with scripted(*steps) as script:
@@ -127,7 +128,7 @@ def test_all_pages_are_listed_with_rights_and_keys() -> None:
             "  AK2",
             "App  read on music; policy P",
             "  AK3  inactive  only read on music  expires 2030  last used 2026  (web)",
-            "Bob  no key",
+            "Bob  no key  arn:aws:iam::1:user/Bob",
         ]
     assert [seen.target for seen in script.seen] == ["/users?details=true", "/users?details=true&after=ann"]
     with scripted(*steps) as script:
@@ -155,6 +156,10 @@ def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
         (
             ["--bucket", "photos", "--rights", "reed"],
             "'reed' is none of read, write, delete, list, past, snapshot, import, all",
+        ),
+        (
+            ["--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all"],
+            "2 --rights cannot be paired with 3 --bucket",
         ),
         (["--expires", "30"], "'30' is not a duration such as 15m, 12h or 30d"),
         (["--expires", "never"], "'never' is not a duration such as 15m, 12h or 30d"),
@@ -227,12 +232,6 @@ def test_each_command_has_a_help_text() -> None:
         assert "Usage: main user" in done.stdout
 
 
-def test_a_listing_has_the_arn() -> None:
-    page = {"users": [listed("Bob", None) | {"arn": "arn:aws:iam::1:user/Bob"}], "next": None}
-    with scripted(answering(200, json.dumps(page).encode())) as script:
-        assert run_on(script, "user", "list").stdout == "Bob  no key  arn:aws:iam::1:user/Bob\n"
-
-
 def test_a_warning_about_a_key_goes_to_standard_error() -> None:
     with scripted(created(access_key="a", warning="app lacks read")) as script:
         done = run_on(script, "user", "key", "add", "app")
@@ -263,12 +262,3 @@ def test_rights_in_an_ambiguous_order_are_refused(command: str) -> None:
     with scripted() as script:
         done = run_on(script, "user", *words.split())
     assert (done.exit_code, "ambiguous" in done.stderr) == (2, True)
-
-
-def test_rights_that_cannot_be_paired_are_refused() -> None:
-    with scripted() as script:
-        done = run_on(
-            script, "user", "add", "ann", "--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all"
-        )
-    assert done.exit_code == 2
-    assert "2 --rights cannot be paired with 3 --bucket" in done.stderr

@@ -10,9 +10,9 @@ import pytest
 from api.console.zips import downloads
 from api.server.connection_limits import ClientGone
 from cluster.limits import Limits
-from tests.api.console.signed_in import Browser
+from tests.api.console.signed_in import Browser, signed_in
 from tests.api.users import ANN_SECRET, cluster_of_ann_and_bob
-from tests.api.whole_cluster import refused, running_cluster
+from tests.api.whole_cluster import refused
 
 LARGE = Random(1).randbytes(300_000)
 
@@ -33,9 +33,7 @@ def unpacked(response) -> dict[str, bytes]:
 
 
 async def test_a_zip_file_has_the_selected_objects_and_folders() -> None:
-    async with running_cluster() as cluster:
-        root = Browser(cluster)
-        await root.sign_in()
+    async with signed_in() as (_, root):
         keys = ("é/", "é/a+b", "é/a+b2", "é/sub/../../up", "é/sub/empty/", "other")
         await store(root, "default", {key: b"" if key.endswith("/") else key.encode() for key in keys})
         await store(root, "default", {"é/sub/large": LARGE}, x_amz_server_side_encryption="AES256")
@@ -86,9 +84,7 @@ async def test_each_object_is_read_with_the_rights_that_the_session_has_then() -
 
 
 async def test_a_selection_past_the_limit_is_refused_and_gives_its_place_back() -> None:
-    async with running_cluster(limits=Limits(zip_entries_max=2, zips_max=1)) as cluster:
-        root = Browser(cluster)
-        await root.sign_in()
+    async with signed_in(limits=Limits(zip_entries_max=2, zips_max=1)) as (_, root):
         await store(root, "default", {"a/1": b"", "b": b""})
         refused(await root.call("POST", "/zip", {"bucket": "default", "prefixes": [""]}), 400, "TooManyEntries")
         plan = (await root.call("POST", "/zip", {"bucket": "default", "prefixes": ["a/"]})).json
@@ -104,9 +100,7 @@ async def test_a_selection_causes_few_listings_however_many_prefixes_it_has(monk
         return await page(self, **query)
 
     monkeypatch.setattr(downloads._Reader, "_page", counted)
-    async with running_cluster(limits=Limits(zip_entries_max=4)) as cluster:
-        root = Browser(cluster)
-        await root.sign_in()
+    async with signed_in(limits=Limits(zip_entries_max=4)) as (_, root):
         await store(root, "default", {"a/1": b"", "b": b""})
         refused(await root.call("POST", "/zip", {"bucket": "default", "prefixes": [*"cdefg"]}), 400, "TooManyEntries")
         plan = (await root.call("POST", "/zip", {"bucket": "default", "prefixes": ["a/1", "a", "a/", "b"]})).json
@@ -114,9 +108,7 @@ async def test_a_selection_causes_few_listings_however_many_prefixes_it_has(monk
 
 
 async def test_a_browser_that_leaves_during_a_download_frees_its_place() -> None:
-    async with running_cluster(limits=Limits(zips_max=1)) as cluster:
-        root = Browser(cluster)
-        await root.sign_in()
+    async with signed_in(limits=Limits(zips_max=1)) as (cluster, root):
         await store(root, "default", {"a": 30 * LARGE})
         selection = {"bucket": "default", "keys": ["a"]}
         form = urlencode({"ticket": (await root.call("POST", "/zip", selection)).json["ticket"]}).encode()

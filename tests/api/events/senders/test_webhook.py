@@ -1,6 +1,5 @@
 """The webhook's sender against servers that respond in every way."""
 
-import datetime
 import ssl
 import time
 from contextlib import asynccontextmanager, suppress
@@ -9,13 +8,11 @@ from functools import partial
 
 import pytest
 import trio
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from api.events.senders import Destination, Message, webhook
 from chaos.harness.webhook import Webhook
 from cluster.errors import Unavailable
+from tests.api.client.certificates import plain_certificates
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 MESSAGE = Message("msg_p5jXN8AQM9LWM0D4loKWxJek", "b/k", b'{"test": 2432232314}')
@@ -108,21 +105,8 @@ async def test_a_silent_webhook_times_out(monkeypatch):
 
 
 async def test_tls_verifies_the_server_and_presents_the_certificate(tmp_path):
-    key, name, now = (
-        ec.generate_private_key(ec.SECP256R1()),
-        x509.Name.from_rfc4514_string("CN=a"),
-        datetime.datetime.now(datetime.UTC),
-    )
-    day = datetime.timedelta(days=1)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
-    signed = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
-    ca = signed.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
-    private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    (tmp_path / "both").write_text(both := ca + private.decode())
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(tmp_path / "both")
+    context, authority = plain_certificates(tmp_path)
+    ca, both = authority.read_text(), (tmp_path / "both.pem").read_text()
     context.load_verify_locations(cadata=ca)
     context.verify_mode = ssl.CERT_REQUIRED
     async with scripted(OK + b"Content-Length: 0\r\n\r\n", context=context) as (plain, opened):

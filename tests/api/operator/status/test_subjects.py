@@ -577,6 +577,9 @@ async def test_without_a_quorum_nothing_counts_as_zero():
     missing = ("lost_chunks", "under_replicated_chunks", "crowded_chunks", "clock_unconfirmed_seconds", "feature_level")
     assert not {name for name, _ in found} & {f"trilith_{name}" for name in missing}
     assert not {dict(labels)["subject"] for name, labels in found if name == "trilith_findings"} & {*OF_METADATA}
+    assert value(found, "trilith_cluster_state", state="unavailable") == 1
+    assert value(found, "trilith_member_up", member="meta-1") == 0
+    assert not {name for name, _ in found} & {"trilith_objects", "trilith_member_term", "trilith_leader_term"}
 
 
 @pytest.mark.parametrize("hangs", [False, True])

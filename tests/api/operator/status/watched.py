@@ -9,14 +9,13 @@ from pathlib import Path
 import click
 import pytest
 import trio
-from click.testing import CliRunner
 
 from api.cli.main import main
 from api.data import layout
 from api.operator.status import disks, members, protection
-from tests.api.cli.served import NO_KEYS
+from tests.api.cli.served import as_root
 from tests.api.served_cluster import served
-from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
+from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.polling import PATIENCE_S, until
 from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
@@ -39,9 +38,7 @@ class Watched:
 
     async def run(self, *command: str) -> tuple[int, str]:
         """The exit code and the output of a command that uses the operator port."""
-        environment = NO_KEYS | {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
-        words = [*command, "--endpoint", self.endpoint]
-        done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, words, env=environment))
+        done = await as_root("--endpoint", self.endpoint)(*command, code=None)
         return done.exit_code, done.stdout
 
     async def shows(self, state: str, code: int, *texts: str) -> str:

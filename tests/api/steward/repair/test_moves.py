@@ -6,7 +6,6 @@ import pytest
 import trio
 
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import DropSurplus
@@ -29,10 +28,7 @@ def holders(o: LocalOperations) -> dict[str, set[bytes]]:
 
 
 @pytest.mark.exhaustive
-async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(tmp_path: Path) -> None:
     async with steward(tmp_path, nodes=4) as (o, s):
         for key in "abcdefgh":
             await stored(o, key)
@@ -67,10 +63,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         assert set(replicas(o).values()) == {3}
 
 
-async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues(tmp_path: Path) -> None:
     async with steward(tmp_path, nodes=4) as (o, s):
         data = {key: await stored(o, key) for key in "abcdefgh"}
         drained = o.disks.clients[1].disk_id
@@ -97,9 +90,8 @@ async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues
             await assert_whole(o, key, body)
 
 
-async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path) -> None:
     """There, surplus ones could not be dropped."""
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
 
     async def refuse(command: object) -> None:
         if isinstance(command, CountUnderReplicated | ReportRepair | DropSurplus):

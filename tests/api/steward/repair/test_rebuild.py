@@ -25,15 +25,6 @@ async def with_corrupt_blocks(o: LocalOperations, *blocks: int) -> tuple[ListedC
     return ListedChunk(Replicated(3), bytes.fromhex(name), row.size, row.holders), data
 
 
-async def test_each_block_is_read_where_it_is_valid(tmp_path: Path) -> None:
-    async with running_operations(tmp_path) as o:
-        chunk, data = await with_corrupt_blocks(o, 19, 0, 17)
-        silent: list[bytes] = []
-        assert await read_chunk(chunk, o.disks.clients, o.disks.config.timings, silent.append) == data
-        assert await read_chunk(chunk, o.disks.clients[:1], o.disks.config.timings, silent.append) is None
-        assert silent == []
-
-
 async def test_a_daemon_that_may_have_the_other_blocks_is_named(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         chunk, _ = await with_corrupt_blocks(o, 3, 3, 4)
@@ -65,6 +56,11 @@ async def test_a_chunk_is_rebuilt_on_a_disk_that_takes_it_and_its_row_names_that
 async def test_the_steward_restores_a_chunk_of_which_all_replicas_are_corrupt(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         chunk, data = await with_corrupt_blocks(o, 19, 0, 17)
+        silent: list[bytes] = []
+        assert await read_chunk(chunk, o.disks.clients, o.disks.config.timings, silent.append) == data
+        assert await read_chunk(chunk, o.disks.clients[:1], o.disks.config.timings, silent.append) is None
+        assert silent == []
+
         reconciler = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await until(reconciler.repair_reported)
         for client in o.disks.clients:

@@ -28,6 +28,7 @@ from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderRep
 from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
 from metaraft.protocol.slices import Share
 from tests.api.local_operations import LocalOperations
+from tests.api.refusals import refusal
 from tests.api.steward.local_steward import (
     DATA_BYTES,
     acquire_lease,
@@ -44,9 +45,8 @@ from tests.polling import until
 NEW = Disk(b"an empty disk...", "n1", "z", 1)
 
 
-@pytest.fixture(autouse=True)
-def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+def reconciler_of(o: LocalOperations) -> Reconciler:
+    return Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
 
 
 @asynccontextmanager
@@ -55,7 +55,7 @@ async def replaced(root: Path) -> AsyncGenerator[tuple[LocalOperations, Reconcil
     async with steward(root) as (o, s):
         await stored(o, "k")
         await o.meta.commit(ReplaceDisk(o.disks.clients[0].disk_id, NEW, ()), deadline=trio.current_time() + 5)
-        yield o, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings), s.epoch
+        yield o, reconciler_of(o), s.epoch
 
 
 async def counted(o: LocalOperations) -> UnderReplicated | None:
@@ -65,6 +65,7 @@ async def counted(o: LocalOperations) -> UnderReplicated | None:
 
 async def test_under_replicated_chunks_are_counted_until_there_are_none(tmp_path: Path) -> None:
     async with replaced(tmp_path) as (o, count, epoch):
+        await refusal("StaleSteward", count.count(epoch + 1))
         before = await counted(o)
         assert before is not None
         assert before.chunks is None
@@ -107,24 +108,20 @@ async def test_a_replica_that_is_not_on_its_disk_does_not_count(tmp_path: Path) 
             assert (found.chunks, found.lost) == (1, number - 1)
 
 
-async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path) -> None:
-    async with replaced(tmp_path) as (o, count, epoch):
-        with pytest.raises(Refused) as refused:
-            await count.count(epoch + 1)
-        assert refused.value.code == "StaleSteward"
-        found = await counted(o)
-        assert found is not None
-        assert found.chunks is None
+@pytest.mark.parametrize("has_count", [True, False], ids=["present level", "level 1"])
+async def test_a_deleted_replica_is_made_again(tmp_path: Path, has_count: bool) -> None:
+    async def refuse(command: object) -> None:
+        if isinstance(command, CountUnderReplicated) and not has_count:
+            raise Refused("LevelTooLow", "the cluster is at level 1")
 
-
-async def test_a_deleted_replica_is_made_again(tmp_path: Path) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         old = o.disks.clients[0].disk_id
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
-        await repair.repair_all(s.epoch)
+        repair = reconciler_of(o)
+        o.meta.before = refuse
+        assert await repair.repair_all(s.epoch)
         assert replicas(o) == {chunk_id.hex(): 3}
         assert old in rows(o)[chunk_id.hex()].holders
         assert await counted(o) is None
@@ -151,7 +148,7 @@ async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_
             return await read(query, **options)
 
         monkeypatch.setattr(o.meta, "read", count)
-        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        await reconciler_of(o).repair_all(s.epoch)
         assert {*replicas(o).values()} == {3}
         assert pages == 3 * (3 if known_by_name else 4)  # counting, restoring, moving, and counting again
 
@@ -167,7 +164,7 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
             o.disks.chunk_file(1, chunk_id).unlink()
         node = o.disks.clients[1]
         assert await node.report(chunk_id, deadline=trio.current_time() + 5) != "good"
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = reconciler_of(o)
         await until(lambda: (found := o.disks.nodes.status()[1].status) and (found.bad or found.missing))
         assert await repair.repair_reported() == 1
         status = await node.status(deadline=trio.current_time() + 5)
@@ -187,7 +184,7 @@ async def test_a_corrupt_source_is_passed_over_and_repaired_next(tmp_path: Path)
         kept = o.disks.chunk_file(first, chunk_id).read_bytes()
         o.disks.flip(first, chunk_id, 100)
         o.disks.chunk_file(third, chunk_id).unlink()
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = reconciler_of(o)
         for _ in range(2):  # the corrupt replica is found by the first copy
             await repair.repair_all(s.epoch)
         assert [o.disks.chunk_file(number, chunk_id).read_bytes() for number in (first, second, third)] == 3 * [kept]
@@ -215,7 +212,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
 
         o.meta.after = notice
         async with trio.open_nursery() as nursery:
-            repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+            repair = reconciler_of(o)
             nursery.start_soon(run_workers, repair.workers(s.epoch), o.disks.config.timings)
             await o.meta.commit(ReplaceDisk(old, Disk(new, "n1", "z", 1), ()), deadline=trio.current_time() + 5)
             with trio.fail_after(60):
@@ -228,21 +225,6 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
         await assert_whole(o, "k", data)
 
 
-async def test_chunks_are_repaired_at_level_1_which_has_no_count(tmp_path: Path) -> None:
-
-    async def refuse(command: object) -> None:
-        if isinstance(command, CountUnderReplicated):
-            raise Refused("LevelTooLow", "the cluster is at level 1")
-
-    async with steward(tmp_path) as (o, s):
-        await stored(o, "k")
-        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
-        o.disks.chunk_file(0, chunk_id).unlink()
-        o.meta.before = refuse
-        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
-        assert replicas(o) == {chunk_id.hex(): 3}
-
-
 async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -253,7 +235,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
         for chunk_id in rows(o):
             o.disks.chunk_file(0, bytes.fromhex(chunk_id)).unlink()
         o.disks.files[0].full = True
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = reconciler_of(o)
         with capture_logs() as logs:
             assert not await repair.repair_all(s.epoch)
         refused = [entry for entry in logs if entry["event"] == "replica_not_made"]
@@ -310,11 +292,7 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
         for chunk_id in chunk_ids:
             o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.after = notice
-        nursery.start_soon(
-            run_workers,
-            Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).workers(s.epoch),
-            o.disks.config.timings,
-        )
+        nursery.start_soon(run_workers, reconciler_of(o).workers(s.epoch), o.disks.config.timings)
         await until(lambda: {*replicas(o).values()} == {3})
         assert not held
         nursery.cancel_scope.cancel()
@@ -371,7 +349,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
         await stored(o, "k")
         (chunk_id,) = map(bytes.fromhex, rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = reconciler_of(o)
         o.meta.before = fail
         with pytest.raises(Unavailable):
             await repair.repair_all(s.epoch)
@@ -413,7 +391,7 @@ async def test_a_routine_count_places_only_its_sample_and_the_faulty_chunks(tmp_
         for key in "abcd":
             await stored(o, key)
         first, *_, last = sorted(map(bytes.fromhex, rows(o)))
-        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = reconciler_of(o)
         await repair.repair_all(s.epoch)
         assert len(placed) == 4  # the disks are new
         placed.clear()

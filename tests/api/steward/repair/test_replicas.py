@@ -7,7 +7,6 @@ import pytest
 import trio
 
 from api.data import nodes
-from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol import failure_detector
 from cluster.errors import Unavailable
@@ -19,7 +18,6 @@ from tests.polling import until
 async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(nodes, "DOWN_S", 2.0)
     async with steward(tmp_path, nodes=4) as (o, s):
         for key in "abcdefgh":
@@ -50,7 +48,6 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
 
 
 async def test_a_failed_disk_is_a_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(failure_detector, "DOWN_S", 0.5)
     async with steward(tmp_path) as (o, s):
         await stored(o, "k")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from api.steward.repair import progress, reconciler, scanner
+from api.steward.repair import progress, scanner
 from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Unavailable
 from metaraft.protocol.commands.chunks import AddHolders
@@ -17,7 +17,6 @@ from tests.api.steward.local_steward import replicas, rows, steward, stored
 async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupted: bool
 ) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(progress, "REPORT_S", 0.0)
     monkeypatch.setattr(scanner, "PAGE_MAX", 2)
     monkeypatch.setattr(scanner, "REMEMBERED_MAX", 1)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import progress, reconciler, repair, scanner
+from api.steward.repair import progress, repair, scanner
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import Located
 from cluster.limits import BLOCK_BYTES
@@ -17,11 +17,6 @@ from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, replicas, stop_daemon
 from tests.api.steward.local_stripes import coded
 from tests.polling import PATIENCE_S, until
-
-
-@pytest.fixture(autouse=True)
-def _no_settling(monkeypatch):
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
 
 
 async def start_daemons(c, *numbers):

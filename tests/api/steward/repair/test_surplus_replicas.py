@@ -28,11 +28,6 @@ def repair(o: LocalOperations) -> Reconciler:
     return Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
 
 
-@pytest.fixture(autouse=True)
-def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
-
-
 @asynccontextmanager
 async def crowded(root: Path) -> AsyncGenerator[tuple[LocalOperations, Steward, bytes, list[int], bytes]]:
     """A chunk of three replicas on four disks, their numbers (the last one is surplus), and the object."""
