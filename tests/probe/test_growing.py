@@ -27,9 +27,6 @@ pytestmark = pytest.mark.probe
 
 PATIENCE_S = 400
 
-FALSE_OK_S = 20
-"""The status learns of a missing replica only when the steward has counted it."""
-
 
 def wait_safe(server, count="three"):
     """Wait until the status says that any one host may be lost."""
@@ -195,7 +192,8 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
         for server in (two, three):
             join(token, server, options=())
     wait(lambda: wait_safe(three), is_safe, PATIENCE_S)
-    wait(lambda: replicas_below(two.folder) and replicas_below(three.folder), timeout_s=FALSE_OK_S)
+    assert replicas_below(two.folder)
+    assert replicas_below(three.folder)
     set_config(three, b"site region=lab")
     wait(lambda: load(first / FILE_NAME).s3.region == "lab")
     wait(lambda: read_stored(load(first / FILE_NAME)).keys() == {"MINIO_SCANNER_SPEED", "MINIO_SITE_REGION"})

@@ -68,6 +68,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     facts.protection = protection(cluster, single, is_spread=not facts.crowded)
     if names := listed([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
+    elif space.converting:  # their chunks count as lacking replicas only after the conversion
+        facts.protection.summary.append("objects keep their former protection until they are converted")
     if survey.config.s3.like_minio and copies < 3 <= len({site.host for site in layout.sites}):
         _advise_copies((await survey.shared(read_schemes)).get(Replicated(copies), ()), report)
     report.measure(_PROTECTION, [facts.protection])

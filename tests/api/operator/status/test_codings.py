@@ -32,6 +32,7 @@ async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
         await seen.commit(SetScheme("default", Coded(2, 1)))
         await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
         await seen.commit(SetScheme("default", Replicated(3)))
+        await seen.shows("ok", 0, "objects keep their former protection until they are converted")
         await seen.commit(Convert(1000))
         texts = "objects that are still coded 2+1 survive", "former protection until they are rewritten: default"
         assert "for new objects coded" not in await seen.shows("ok", 0, *texts)
