@@ -84,11 +84,11 @@ test-full:
 	@flock Makefile $(MAKE) --no-print-directory --silent setup
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.full --workers $(WORKERS) --options="$$ARGS" $(PARTS)
 
-# The seeds of the whole product take one core.
-soak: WORKERS = 2
+# The cores for seeds of the whole product. The rounds of tests take one more.
+soak: WORKERS = 1
 soak: setup
 	@.ci/packages soak
-	@exec $(BIN)/python -m tests.soak $(MINUTES) --options="-n $(WORKERS) $$ARGS"
+	@exec $(BIN)/python -m tests.soak $(MINUTES) --jobs $(WORKERS) --options="$$ARGS"
 
 versions:
 	@$(MAKE) --no-print-directory test-full PARTS=versions

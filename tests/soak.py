@@ -2,7 +2,8 @@
 
 Two searches run side by side. One takes fresh seeds of `trilith chaos whole`. The other runs the part `soak` in rounds,
 each with a fresh seed and in another order: whole sweeps, searches for mutants, and all tests that draw from the seed.
-A test or a seed that is still running at the end counts for nothing.
+A test or a seed that is still running at the end counts for nothing. The rounds have no workers of xdist, which would
+be killed before the fixtures of such a test have stopped its cluster.
 
 `test-results/soaks.jsonl` in the git folder has a line for each soak, so the hours add up across commits.
 """
@@ -29,7 +30,7 @@ from chaos.sim.simulate_whole import Request, simulate
 from tests.parts import SIM_SEED
 from tests.results import attempts_in, git, results_folder
 
-CLEANUP_S = 30
+CLEANUP_S = 60
 """For this long after the end, the fixtures of interrupted tests may stop their clusters."""
 
 
@@ -47,10 +48,10 @@ class Soak:
         self.failures.append((reason, command))
         print(f"\nFailed: {reason}\nTo repeat it: {command}", flush=True)
 
-    def search_seeds(self, first):
+    def search_seeds(self, first, jobs):
         """Runs in a thread that is left behind. The simulator ends its seed when this process ends."""
         try:
-            for request, result in simulate(map(Request, itertools.count(first))):
+            for request, result in simulate(map(Request, itertools.count(first)), jobs):
                 if self._left_s() <= 0:
                     return
                 self.counts["seeds of the whole product"] += 1
@@ -113,13 +114,14 @@ def main(arguments=None):
     """Returns 0 only if something has run to its end, and nothing has failed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("minutes", type=float)
+    parser.add_argument("--jobs", type=int, default=1, help="cores for the seeds of the whole product")
     parser.add_argument("--options", type=shlex.split, default=[], help="further options of pytest")
     given = parser.parse_args(arguments)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     soak, first, began = Soak(given.minutes), SystemRandom().randrange(1 << 40), time.monotonic()
     print(f"Searching for {given.minutes:g} minutes, from seed {first}.", flush=True)
-    threading.Thread(target=soak.search_seeds, args=(first,), daemon=True).start()
+    threading.Thread(target=soak.search_seeds, args=(first, given.jobs), daemon=True).start()
     with suppress(KeyboardInterrupt):
         soak.run_rounds(first, given.options)
     minutes = round(min(given.minutes, (time.monotonic() - began) / 60), 1)
