@@ -40,6 +40,7 @@ LAST_SEEDS = {
     "ignores a check": 1,
     "ignores a failed sync": 5,
     "ignores unknown members": 1,
+    "installs an older snapshot": 4,
     "joins two attempts": 4,
     "keeps the first majority": 1,
     "keeps too few versions": 9,
@@ -61,7 +62,7 @@ LAST_SEEDS = {
     "skims over a new term": 8,
     "truncates what matches": 1,
     "trusts notices of the dead": 5,
-    "trusts the page cache": 5,
+    "trusts the page cache": 35,
     "votes for shorter logs": 1,
 }
 """The seed that last found each mutant. Seed 0 finds the others."""
