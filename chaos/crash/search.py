@@ -96,6 +96,7 @@ class Recording:
         prepare(self.config, self.config.member[0])
         shutil.copytree(self.root, self.before)
         tracing = [strace, "-f", "-y", "-xx", "-s", str(trace.STRING_BYTES_MAX), f"--trace={trace.CALLS}"]
+        tracing.append("--seccomp-bpf")  # other calls then do not stop the process
         client = [sys.executable, "-P", "-m", "chaos.crash.workload"]
         arguments = [str(self.file), str(self.operations), str(self.marks)]
         subprocess.run([*tracing, "-o", str(self.record), *client, *arguments], check=True)  # noqa: S603 - strace and our own module
