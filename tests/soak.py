@@ -44,6 +44,11 @@ class Soak:
     def _left_s(self):
         return self._deadline - time.monotonic()
 
+    def interrupt(self, *_):
+        """A handler of signals."""
+        self._deadline = 0
+        raise KeyboardInterrupt
+
     def _fail(self, reason, command):
         self.failures.append((reason, command))
         print(f"\nFailed: {reason}\nTo repeat it: {command}", flush=True)
@@ -58,7 +63,9 @@ class Soak:
                 if result.broken:
                     self._fail(result.broken, f".venv/bin/{request.command}")
         except (RuntimeError, OSError) as error:
-            self._fail(str(error), f".venv/bin/{Request(first).command}")
+            time.sleep(1)  # Ctrl-C also ends the simulator, and may reach it first
+            if self._left_s() > 0:
+                self._fail(str(error), f".venv/bin/{Request(first).command}")
 
     def run_rounds(self, first, options):
         for seed in itertools.count(first):
@@ -84,6 +91,8 @@ class Soak:
                             self._fail(attempt["reason"], f"{repeat} {shlex.quote(attempt['test'])}")
                     if code is None:
                         _interrupt(process)
+        if code in (ExitCode.NO_TESTS_COLLECTED, ExitCode.USAGE_ERROR):
+            sys.exit(f"No test of the soak runs with the options {shlex.join(options)}.")
         if code not in (None, ExitCode.OK, ExitCode.TESTS_FAILED):
             self._fail(f"pytest has ended with code {code}", shlex.join([*shlex.split(repeat), *options]))
         return code in (ExitCode.OK, ExitCode.TESTS_FAILED)
@@ -117,9 +126,11 @@ def main(arguments=None):
     parser.add_argument("--jobs", type=int, default=1, help="cores for the seeds of the whole product")
     parser.add_argument("--options", type=shlex.split, default=[], help="further options of pytest")
     given = parser.parse_args(arguments)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+    if not given.minutes > 0:
+        parser.error("the minutes must be above 0")
     soak, first, began = Soak(given.minutes), SystemRandom().randrange(1 << 40), time.monotonic()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, soak.interrupt)
     print(f"Searching for {given.minutes:g} minutes, from seed {first}.", flush=True)
     threading.Thread(target=soak.search_seeds, args=(first, given.jobs), daemon=True).start()
     with suppress(KeyboardInterrupt):
