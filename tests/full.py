@@ -76,7 +76,11 @@ def run(parts, results, commit, workers, options):
     installed = [part for part in parts if subprocess.call([".ci/packages", part]) == 0]
     line = [sys.executable, "-m", "pytest", f"-n{workers}", "--durations=20", *options]
     line += [*(f"--part={part}" for part in parts), f"--results={results.file}", f"--commit={commit or ''}"]
-    has_ended = subprocess.call(line) in (ExitCode.OK, ExitCode.TESTS_FAILED, ExitCode.NO_TESTS_COLLECTED)
+    process = subprocess.Popen(line)
+    try:
+        has_ended = process.wait() in (ExitCode.OK, ExitCode.TESTS_FAILED, ExitCode.NO_TESTS_COLLECTED)
+    finally:
+        process.wait()  # after Ctrl-C, pytest still cleans up and prints the failures
     if installed != parts:
         print("A part stays incomplete, because the installation of its programs failed.")
     if options or os.environ.get("PYTEST_ADDOPTS"):
