@@ -158,7 +158,7 @@ class _Queue(LoadScopeScheduling):
         return _only_computes(self.config, node.gateway.id, self.numnodes)
 
     def remove_node(self, node):
-        """Returns the test in which the worker has crashed. Only the tests after that one return to the queue."""
+        """Returns the test in which the worker has crashed. Only the tests after it return to the queue."""
         groups = self.assigned_work.pop(node)
         crashed, *left = [test for tests in groups.values() for test, done in tests.items() if not done] or [None]
         for test in left:

@@ -30,7 +30,7 @@ JUMPS_S = (3600.0, -3600.0, 900.0, -900.0)
 """The errors of wrong clocks."""
 
 MISSED_MAX = 20
-"""After so many misses in a row the run fails."""
+"""The run fails after this number of misses in a row."""
 
 FAULT_S_MAX = 300.0
 """A fault that takes longer will never end. The longest has a pause of its own, and waits of a minute each."""
@@ -47,7 +47,7 @@ class Extent:
     minutes: float | None = None
 
     def reached(self, faults: int, seconds: float) -> bool:
-        """Whether so many faults in so many seconds are enough."""
+        """Whether the run has reached its number of faults or its time."""
         return (self.faults is not None and faults >= self.faults) or (
             self.minutes is not None and seconds >= self.minutes * 60
         )
@@ -107,7 +107,7 @@ class Harness[C: LocalCluster | Roles]:
             self.signal(name, signal.SIGCONT)
 
     def set_clocks(self, names: Sequence[str], seconds: float) -> None:
-        """Set the wall clocks of members ahead by so many seconds. They must run with `clock_commands`."""
+        """Set the wall clocks of members ahead. The members must run with `clock_commands`."""
         for name in names:
             Offset(_clock_file(self.cluster.folder, name)).set(seconds)
 

@@ -77,7 +77,7 @@ async def stepped_down(leads: Callable[[], Awaitable[bool]], longest_s: float) -
 async def _inject(
     harness: Harness[Network], monitor: LeaderMonitor, seconds: tuple[float, float], number: int
 ) -> tuple[float, float]:
-    """Returns the time at which the fault began, and that of full recovery."""
+    """Returns the time at which the fault began, and the time of full recovery."""
     leader, run = await harness.rest(0.5, 1.5), harness.run
     duration_s, began = harness.random.uniform(*seconds), trio.current_time()
     what, during = _begin(harness, number, leader.name, duration_s)
