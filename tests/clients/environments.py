@@ -34,7 +34,7 @@ def locked(name: str) -> Iterator[None]:
         yield
 
 
-def _installed(name: str, listed: str, install: Callable[[Path], object]) -> Path:
+def installed(name: str, listed: str, install: Callable[[Path], object]) -> Path:
     """The folder of an environment. `install` fills it anew, unless it was made from the same list."""
     folder = ROOT / name
     with locked(name):
@@ -55,7 +55,7 @@ def environment(name: str, requirements: Path | None = None) -> Path:
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "--python", folder / "bin/python"]
         subprocess.run([*pip, "install", "--no-compile", "-r", requirements], check=True, stdout=sys.stderr)
 
-    return _installed(name, requirements.read_text(), install) / "bin/python"
+    return installed(name, requirements.read_text(), install) / "bin/python"
 
 
 def node_modules(name: str) -> Path:
@@ -67,7 +67,7 @@ def node_modules(name: str) -> Path:
         quiet = ["--no-audit", "--no-fund", "--no-package-lock", "--silent"]
         subprocess.run([program("npm"), "install", *quiet], cwd=folder, check=True, stdout=sys.stderr)
 
-    return _installed(name, listed, install)
+    return installed(name, listed, install)
 
 
 def go_program(source: Path) -> Path:
@@ -79,7 +79,7 @@ def go_program(source: Path) -> Path:
         subprocess.run(build, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True, stdout=sys.stderr)
 
     listed = "".join(file.read_text() for file in sorted(source.iterdir()))
-    return _installed(f"{source.parent.name}_{source.name}", listed, install) / "program"
+    return installed(f"{source.parent.name}_{source.name}", listed, install) / "program"
 
 
 def jars(name: str) -> Path:
@@ -91,7 +91,7 @@ def jars(name: str) -> Path:
         copy = ["--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=libs"]
         subprocess.run([program("mvn"), *copy], cwd=folder, check=True, stdout=sys.stderr)
 
-    return _installed(name, listed, install) / "libs"
+    return installed(name, listed, install) / "libs"
 
 
 def terraform_with_provider() -> tuple[Path, Path]:

@@ -13,7 +13,7 @@ from tests.driver import Http, trilith
 from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.edges import EdgeProcess
-from tests.stored.releases import RELEASES, extract_source
+from tests.stored.releases import RELEASES, copy_program
 
 pytestmark = pytest.mark.probe
 
@@ -45,7 +45,7 @@ def assert_compressed_and_readable(http):
 
 
 def test_old_programs_never_take_frames_for_content(folder):
-    extract_source(OLD, source := folder.with_name("old"))
+    source = copy_program(OLD, folder.with_name("old"))
     with Roles(patient(folder, Shape(members=1))) as roles:
         http = Http(roles.access())
 

@@ -33,7 +33,7 @@ from tests.patience import be_patient
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.stored.make import IN_EUROPE
-from tests.stored.releases import CHECKOUT, RELEASES, extract_source
+from tests.stored.releases import CHECKOUT, RELEASES, copy_program
 from trilith import __version__
 
 pytestmark = pytest.mark.probe
@@ -54,7 +54,7 @@ ATTEMPTS = 5
 """The default of rclone is 10, of the AWS SDKs 3 to 5."""
 
 START_S = 240
-"""Ten processes compile the source of a release at the same time."""
+"""Ten processes start at the same time."""
 
 BETWEEN = 50
 """Requests that end between two steps."""
@@ -70,7 +70,7 @@ def start(roles: Roles, host: int, source: Path) -> None:
     apart = roles.config.member[host - 1].host == address_of(host)
     inside = ["ip", "netns", "exec", name_of(host)] if apart else []
     for name in nodes_of(host):
-        roles.start(name, wait=False, wrap=[*inside, "env", f"PYTHONPATH={source}"])
+        roles.start(name, wait=False, wrap=inside + ["env", f"PYTHONPATH={source}"] * (source != CHECKOUT))
 
 
 class Clients:
@@ -84,7 +84,7 @@ class Clients:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        with load_in_threads(*(partial(self._step, number, Random(number)) for number in range(CLIENTS)), pause_s=0.05):
+        with load_in_threads(*(partial(self._step, number, Random(number)) for number in range(CLIENTS)), pause_s=0.2):
             yield
 
     def wait(self, requests: int) -> None:
@@ -129,8 +129,8 @@ class Clients:
 @pytest.fixture
 def release(request: pytest.FixtureRequest, folder: Path) -> Path:
     """The source of a release, in a folder named after its commit."""
-    source, released = folder.with_name(request.param), BY_COMMIT[request.param]
-    extract_source(released.commit, source)
+    released = BY_COMMIT[request.param]
+    source = copy_program(released.commit, folder.with_name(request.param))
     (source / "trilith.dist-info").mkdir()  # the first two releases read their version there
     (source / "trilith.dist-info/METADATA").write_text(f"Name: trilith\nVersion: {released.version}\n")
     with (source / "cluster/__init__.py").open("a") as module:

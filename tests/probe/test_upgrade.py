@@ -25,7 +25,7 @@ from tests.replicas import replicas_on
 from tests.seeded import random_bytes
 from tests.stored import make, make_3, unpack
 from tests.stored.contents import read_contents
-from tests.stored.releases import RELEASES, extract_source
+from tests.stored.releases import RELEASES, copy_program
 
 pytestmark = pytest.mark.probe
 
@@ -89,7 +89,7 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
 @pytest.mark.sample("1", "3", rest="soak")
 @pytest.mark.parametrize("number", [number for number, release in enumerate(RELEASES, 1) if release.level < 4])
 def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
-    extract_source(RELEASES[number - 1].commit, source := folder.with_name("release"))
+    source = copy_program(RELEASES[number - 1].commit, folder.with_name("release"))
     cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
     be_patient(folder)  # the first two releases refuse the timings of feeds
     disks = [folder / node.directory for node in cluster.config.chunkd]

@@ -1,11 +1,16 @@
 """The earlier releases, and their source from the history of this repository."""
 
+import compileall
 import io
 import os
+import shutil
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 from typing import NamedTuple
+
+from tests.clients.environments import installed
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 
@@ -52,3 +57,16 @@ def extract_source(commit: str, folder: Path, checkout: Path = CHECKOUT) -> None
         git("fetch", *fetches.pop(0))
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(folder, filter="data")
+
+
+def copy_program(commit: str, folder: Path) -> Path:
+    """Write the compiled product of a commit to `folder`. Otherwise each of its processes would compile it anew."""
+
+    def install(cached: Path) -> None:
+        extract_source(commit, cached)
+        for unused in ("tests", "docs"):
+            shutil.rmtree(cached / unused)
+        for package in ("api", "chunkd", "cluster", "metaraft"):
+            compileall.compile_dir(cached / package, quiet=1)
+
+    return shutil.copytree(installed(f"release-{commit}", sys.version, install), folder)

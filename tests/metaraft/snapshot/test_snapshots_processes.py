@@ -23,11 +23,12 @@ from metaraft.protocol.queries.buckets import GetBucketSetting
 from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
+from tests.load import load_in_tasks
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
 from tests.patience import PATIENT
 from tests.polling import until
-from tests.stored.releases import RELEASES, extract_source
+from tests.stored.releases import RELEASES, copy_program
 
 pytestmark = pytest.mark.probe
 
@@ -172,19 +173,9 @@ async def test_a_stopped_follower_does_not_grow_the_leaders_memory_and_catches_u
         await world.comes_back()
 
 
-@asynccontextmanager
-async def loaded(world: World) -> AsyncIterator[None]:
+def loaded(world: World):
     """A client writes inside this context."""
-    async with trio.open_nursery() as nursery:
-        over = False
-
-        async def load() -> None:
-            while not over:
-                await world.write(1)
-
-        nursery.start_soon(load)
-        yield
-        over = True
+    return load_in_tasks(lambda _: world.write(1), pause_s=0.01)
 
 
 LAGGING = [
@@ -310,8 +301,8 @@ async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_th
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit[:7])
 @pytest.mark.parametrize("old", [(3,), (1, 2)], ids=["to it", "from it"])
 async def test_snapshots_are_exchanged_with_an_earlier_release(tmp_path, release, old):
-    extract_source(release.commit, tmp_path)
-    program = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); from metaraft.__main__ import main; sys.exit(main())"
+    source = copy_program(release.commit, tmp_path / "release")
+    program = f"import sys; sys.path.insert(0, {str(source)!r}); from metaraft.__main__ import main; sys.exit(main())"
     async with running(msgspec.structs.replace(LIMITS, snapshot_bytes_per_s=None), level=1) as world:
         file = trio.Path(world.config.base, FILE_NAME)
         await file.write_text((await file.read_text()).replace("founding_level = 1", ""))  # unknown to the first one
