@@ -5,7 +5,8 @@ so tests need no change. The fork is a real child of its caller: the server fork
 orphan (prctl(2), PR_SET_CHILD_SUBREAPER). Each fork first forks a server of its own, for the programs that it starts.
 
 A program is executed as usual if a fork could differ from it: with other options or variables for Python, as another
-user, or with other mounts. Tests with the marker `guarantee`, `bench` or `real_starts` execute all programs.
+user, or with other mounts. Tests with the marker `bench` or `real_starts` execute all programs. A `guarantee` executes
+the commands that serve, such as `up`, and also each program that a command starts.
 """
 
 import atexit
@@ -27,12 +28,15 @@ import time
 import traceback
 from contextlib import ExitStack
 from fcntl import F_DUPFD, fcntl
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 CHECKOUT = str(Path(__file__).parents[1])
 
 _COMMAND = str(Path(sys.executable).with_name("trilith"))
+_MAIN = ([_COMMAND], [sys.executable, "-P", "-m", "api.cli.main"], [sys.executable, "-m", "trilith"])
+_SERVING = {"up", "server", "autojoin", "edge"}
 _PACKAGES = ("api", "chunkd", "cluster", "metaraft")
 _NOT_IMPORTED = re.compile(r"windows|completion|ldap|kafka|amqp|nats|exporter|api\.cli\.main$")
 """These modules need an extra or another system, or their import does something."""
@@ -58,6 +62,7 @@ class Start(NamedTuple):
     new_session: bool
     group: int
     ends_with_parent: bool
+    forks_children: bool
 
 
 class Server:
@@ -84,10 +89,10 @@ def pytest_runtest_setup(item):
     """Other tests start too few programs to pay for the imports of a server."""
     global _server  # noqa: PLW0603
     markers = {marker.name for marker in item.iter_markers()}
-    forks = markers & {"probe", "clients"} and not markers & {"guarantee", "bench", "real_starts", "simulated"}
+    forks = markers & {"probe", "clients"} and not markers & {"bench", "real_starts", "simulated"}
     if forks and _server is None:
         _server = _start_server()
-    _use(_fork_or_exec if forks else _fork_exec)
+    _use(partial(_fork_or_exec, forks_servers="guarantee" not in markers) if forks else _fork_exec)
 
 
 def pytest_unconfigure():
@@ -114,19 +119,20 @@ def _context(environment):
     return variables, path, os.getresuid(), os.getresgid(), os.readlink("/proc/thread-self/ns/mnt")
 
 
-def _is_ours(words):
-    is_module = words[:3] == [sys.executable, "-P", "-m"] and words[3].partition(".")[0] in _PACKAGES
-    return is_module or words[0] == _COMMAND
+def _may_fork(words, forks_servers):
+    if any(words[: len(main)] == main for main in _MAIN):
+        return forks_servers or _SERVING.isdisjoint(words)
+    return words[:3] == [sys.executable, "-P", "-m"] and words[3].partition(".")[0] in _PACKAGES
 
 
-def _fork_or_exec(*given):
+def _fork_or_exec(*given, forks_servers=True):
     """The arguments are those of `_posixsubprocess.fork_exec`."""
     args, _, _, kept, cwd, variables, stdin, _, _, stdout, _, stderr, _, errors, *further = given
     _, new_session, group, gid, gids, uid, umask, first_step = further[:8]
     words, network = [*map(os.fsdecode, args)], "/proc/thread-self/ns/net"
     if words[:3] == ["ip", "netns", "exec"] and not Path("/etc/netns", words[3]).exists():
         words, network = words[4:], f"/run/netns/{words[3]}"
-    if not (_is_ours(words) and _server.owner == os.getpid()):
+    if not (_may_fork(words, forks_servers) and _server.owner == os.getpid()):
         return _fork_exec(*given)
     environment = dict(os.environ if variables is None else (os.fsdecode(one).split("=", 1) for one in variables))
     is_tied = getattr(first_step, "__qualname__", "").startswith("end_with_parent.")
@@ -137,7 +143,7 @@ def _fork_or_exec(*given):
     if umask < 0:
         umask = int(re.search(r"Umask:\s*(\d+)", Path("/proc/self/status").read_text())[1], 8)
     ignored = [number for number in _STOP_SIGNALS if signal.getsignal(number) == signal.SIG_IGN]
-    start = Start(words, environment, [*descriptors], umask, ignored, new_session, group, is_tied)
+    start = Start(words, environment, [*descriptors], umask, ignored, new_session, group, is_tied, forks_servers)
     with ExitStack() as stack:
         places = []
         for path, flags in ((cwd or ".", os.O_PATH), (network, os.O_RDONLY)):
@@ -234,8 +240,8 @@ def _run(start):
             sys.orig_argv, sys.argv = [sys.executable, *start.words], start.words
             runpy.run_path(_COMMAND, run_name="__main__")
         else:
-            sys.orig_argv, sys.argv = start.words, start.words[3:]
-            name = start.words[3]
+            sys.orig_argv, sys.argv = start.words, start.words[start.words.index("-m") + 1 :]
+            name = sys.argv[0]
             sys.modules.pop(f"{name}.__main__" if f"{name}.__main__" in sys.modules else name, None)
             runpy.run_module(name, run_name="__main__", alter_sys=True)
     except SystemExit as end:
@@ -255,7 +261,7 @@ def _main():
     while True:
         start = _serve()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        if os.fork():
+        if not start.forks_children or os.fork():
             break
         os.dup2(theirs.fileno(), 0)
         ours.close()
@@ -263,7 +269,7 @@ def _main():
         _close_all_but((0, 1, 2))
     theirs.close()
     _server = Server(ours, _context(os.environ))
-    _use(_fork_or_exec)
+    _use(_fork_or_exec if start.forks_children else _fork_exec)
     code = _run(start)
     try:
         threading._shutdown()

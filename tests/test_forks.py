@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests import forks
 from tests.patience import patient
 from tests.probe.conftest import folder  # noqa: F401 - a fixture
 
@@ -40,6 +41,13 @@ def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
         restarted = cluster.wait_until(lambda: (pid := cluster.pid("chunk-1")) != killed and pid)
         cluster.wait_until(cluster.all_up)
         assert all(map(is_fork, (cluster.pid("supervisor"), restarted)))
+
+
+def test_a_guarantee_executes_the_commands_that_serve_and_forks_the_other_commands(folder, request):  # noqa: F811
+    request.applymarker(pytest.mark.guarantee)
+    forks.pytest_runtest_setup(request.node)
+    with LocalCluster(patient(folder)) as cluster, subprocess.Popen([*COMMAND, "status", folder]) as command:
+        assert (is_fork(cluster.pid("supervisor")), is_fork(command.pid)) == (False, True)
 
 
 @pytest.mark.real_starts
