@@ -51,7 +51,7 @@ def _pause_s(began: float, timeout_s: float, seen: object, logs: Callable = str)
     waited_s = time.monotonic() - began
     if waited_s > timeout_s:
         raise TimeoutError(f"the condition is not met after {timeout_s} s; last seen: {seen!r}{logs()}")
-    return min(max(waited_s / 20, 0.001), 0.05)
+    return min(max(waited_s / 20, 0.001), 0.5)
 
 
 def remove_in_use(folder):

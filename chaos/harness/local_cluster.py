@@ -133,7 +133,7 @@ class LocalCluster:
         while not (found := condition()):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the condition is still false after {timeout_s} s{self.logs()}")
-            time.sleep(0.05)
+            time.sleep(0.2)  # most conditions ask for the status, which costs each node some work
         return found
 
     def all_up(self) -> bool:

@@ -174,7 +174,7 @@ class Roles:
                     return
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"the cluster is not ready after {timeout_s} s: {status}")
-                time.sleep(0.05)
+                time.sleep(0.1)
 
     def log_entries(self, name: str, event: str) -> list[dict[str, object]]:
         """Log entries with this event since the role's last start."""

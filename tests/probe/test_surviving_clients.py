@@ -23,13 +23,14 @@ URL, NAME = re.search(r"--public-url (https://([\w.]+):9000)", (ROOT / "README.m
 FLOATING = address_of(10)
 
 BOTO3 = f"""
-import boto3, itertools, pathlib
+import boto3, itertools, pathlib, time
 from botocore.config import Config
 s3, data = boto3.client("s3", config={SETTINGS["boto3"]}), pathlib.Path("data").read_bytes()
 for number in itertools.count():
     s3.put_object(Bucket="default", Key="boto3", Body=data + b"%d" % number)
     assert s3.head_object(Bucket="default", Key="boto3")["ContentLength"] == len(data + b"%d" % number)
     print(flush=True)
+    time.sleep(0.05)
 """
 """One client with open connections. The commands below connect anew each time."""
 
@@ -101,7 +102,7 @@ def working_clients(site, folder):
     variables |= {"AWS_CA_BUNDLE": str(site.folder / "tls/public-ca.pem"), "AWS_EC2_METADATA_DISABLED": "true"}
     remote = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": URL}
     variables |= {f"RCLONE_CONFIG_T_{name}": value for name, value in remote.items()}
-    lines = {name: ("sh", "-c", f"while ({one}) >&2; do echo; done") for name, one in ROUNDS.items()}
+    lines = {name: ("sh", "-c", f"while ({one}) >&2; do echo; sleep 2; done") for name, one in ROUNDS.items()}
     (folder / "data").write_bytes(random_bytes(50_000))
     with ExitStack() as stack:
         for name, line in (lines | {"boto3": (environment("aws"), "-c", BOTO3)}).items():
