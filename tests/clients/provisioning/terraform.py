@@ -21,7 +21,10 @@ class Terraform:
         (programs.folder / "provider.tf").write_text(provider.replace("{\n", f"{{\n{settings}\n", 1))
         for file in files:
             shutil.copy(file, programs.folder)
-        self("init", f"-plugin-dir={plugins}")
+        # With `init`, each command would first hash the provider's program, which has more than a gigabyte.
+        [folder] = plugins.glob("*/hashicorp/aws/*/*")
+        override = f'provider_installation {{\n dev_overrides {{ "hashicorp/aws" = "{folder}" }}\n}}\n'
+        (programs.home / ".terraformrc").write_text(override)
 
     def __call__(self, command, *arguments):
         return self.programs(self.program, command, "-no-color", *arguments, timeout_s=600)
