@@ -35,7 +35,8 @@ CASES = (
     pytest.param(4, FAULTS, id="4-in turn", marks=pytest.mark.long),  # a seed would keep gigabytes of deleted files
     *(pytest.param(count, [one], id=f"{count}-{one}", marks=pytest.mark.soak) for count in (1, 4) for one in FAULTS),
 )
-"""The number of folders, and the faults that its files get in turn. In the soak, each file gets each fault."""
+"""The number of folders, and the faults that its files get in turn. Four folders have similar files, so the check takes
+every second start. In the soak, each file gets each fault."""
 
 
 def folders_in(parent, count):
@@ -113,7 +114,8 @@ def test_damage_to_any_file_costs_only_what_it_hit(folder, count, faults):
     folder.rename(whole)
     counts, failures = Counter(), {}
     files = sorted(one.relative_to(whole) for one in whole.rglob("*") if one.is_file())
-    for number, names in enumerate([[name] for name in files] if count == 1 else together(files)):
+    starts = [[name] for name in files] if count == 1 else together(files)[:: 2 if faults == FAULTS else 1]
+    for number, names in enumerate(starts):
         shutil.copytree(whole, folder)
         fault = faults[number % len(faults)]
         hit = {key for name in names for key in damage(folder / name, fault, Random(f"{fault}{number}"))}

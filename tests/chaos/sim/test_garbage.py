@@ -20,9 +20,10 @@ def test_a_scenario_violates_nothing(scenario):
 
 
 @pytest.mark.long
-@pytest.mark.sample("86400-3600-1", "20-2-4096", rest="soak")
+@pytest.mark.sample("14400-3600-1", "20-2-4096", rest="soak")
 @pytest.mark.parametrize(
-    ("seconds", "horizon_s", "shards"), [(DAY_S, 3600, 1), (DAY_S, 3600, 10), (20, 2, 4096), (200, 20, 4096)]
+    ("seconds", "horizon_s", "shards"),
+    [(4 * 3600, 3600, 1), (DAY_S, 3600, 1), (DAY_S, 3600, 10), (20, 2, 4096), (200, 20, 4096)],
 )
 def test_a_disk_with_2000_puts_a_second_frees_what_is_due(seconds, horizon_s, shards):
     outcome = overwrites.simulate(0, seconds=seconds, horizon_s=horizon_s, shards=shards)
