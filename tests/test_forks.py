@@ -43,6 +43,12 @@ def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
         assert all(map(is_fork, (cluster.pid("supervisor"), restarted)))
 
 
+def test_a_fork_has_its_own_start_time_so_it_restarts_only_once_for_a_setting(folder):  # noqa: F811
+    with LocalCluster(patient(folder)) as cluster:
+        done = cluster.command("settings", "set", "s3.region=eu-west-1", "--dir", str(folder))
+    assert done.stdout == "changed s3.region\n"
+
+
 def test_a_guarantee_executes_the_commands_that_serve_and_forks_the_other_commands(folder, request):  # noqa: F811
     request.applymarker(pytest.mark.guarantee)
     forks.pytest_runtest_setup(request.node)
