@@ -211,7 +211,7 @@ def test_a_server_on_small_drives_is_never_ready_and_keeps_the_date_of_that_find
     for drive in site.servers[0].drives:
         drive.free_bytes = 1200 * MIB
     while not any(line.startswith("Trilith ") for line in said):
-        assert site.status().get("state", "unavailable") == "unavailable"
+        assert site.status()["state"] in ("silent", "unavailable")
         time.sleep(0.05)
     assert "Trilith serves, but something is missing:" in said
     assert "Trilith is ready." not in said
