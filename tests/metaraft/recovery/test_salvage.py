@@ -108,8 +108,7 @@ def test_nothing_is_lost_while_anything_still_has_it(history, tmp_path, case):
     "seeds",
     [
         [272, *range(10)],
-        pytest.param(range(10, 80), marks=pytest.mark.exhaustive),
-        pytest.param(range(80, 400), marks=pytest.mark.soak),
+        pytest.param(range(10, 400), marks=pytest.mark.exhaustive),
     ],
 )
 def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_path, seeds):

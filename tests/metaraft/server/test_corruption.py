@@ -167,7 +167,7 @@ def rot(original: Original, folder: Path, count: int, seed: int) -> Counter[str]
 
 
 @pytest.mark.parametrize(
-    ("places", "seed", "noticed"), [(60, 1, 20), pytest.param(500, 2, 200, marks=pytest.mark.soak)]
+    ("places", "seed", "noticed"), [(60, 1, 20), pytest.param(500, 2, 200, marks=pytest.mark.exhaustive)]
 )
 def test_corruption_in_many_places_is_detected_or_harmless(original, tmp_path, places, seed, noticed) -> None:
     counts = rot(original, tmp_path / "m", places, seed)

@@ -329,8 +329,8 @@ def test_the_configuration_becomes_variables(four):
     ("layout", "cases"),
     [
         ("fs", 60),
-        *(pytest.param(one, 300, marks=pytest.mark.exhaustive) for one in ("fs", "one", "four")),
-        *(pytest.param(one, 2000, marks=pytest.mark.soak) for one in ("fs", "one", "four")),
+        *(pytest.param(*one, marks=pytest.mark.exhaustive) for one in (("fs", 2000), ("one", 2000), ("four", 300))),
+        pytest.param("four", 2000, marks=pytest.mark.soak),
     ],
 )
 async def test_damage_never_changes_a_result_unreported(four, plain_files, layout, cases):
