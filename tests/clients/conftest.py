@@ -27,5 +27,5 @@ def store(degraded: Store) -> Store:
 @pytest.fixture
 def programs(store: Store) -> Iterator[Programs]:
     """Runs client programs with the root key, in a folder that is removed after the test (pytest keeps `tmp_path`)."""
-    with tempfile.TemporaryDirectory(prefix="trilith-client-") as folder:
-        yield Programs(store, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="trilith-client-") as folder, Programs(store, Path(folder)) as made:
+        yield made

@@ -3,6 +3,7 @@
 import os
 import subprocess
 from collections.abc import Mapping
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.clients.environments import FOLDER, environment
@@ -13,10 +14,11 @@ from tests.driver import TRILITH
 _REPOSITORY = FOLDER.parent.parent
 
 
-class Programs:
+class Programs(ExitStack):
     """Runs programs in the test's folder."""
 
     def __init__(self, store: Store, folder: Path) -> None:
+        super().__init__()
         self.store = store
         self.folder = folder
         self.stderr = ""  # standard error of the last program
@@ -43,6 +45,14 @@ class Programs:
             stderr=subprocess.STDOUT,
             text=True,
         )
+
+    def start_for_test(self, *line: str | Path, output: Path) -> None:
+        """Start a program that serves until the test ends."""
+        with output.open("wb") as file:
+            environ = self.environ | {"TMPDIR": str(self.home)}
+            process = subprocess.Popen(line, cwd=self.folder, env=environ, stdout=file, stderr=file)
+        self.enter_context(process)
+        self.callback(process.kill)
 
     def __call__(
         self,

@@ -1,18 +1,23 @@
 """Terraform in a working folder."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
 from tests.clients.environments import terraform_with_provider
 from tests.clients.manual_examples import example
 from tests.clients.scenarios.steps import new_name
+from tests.polling import block_until
 
 FOLDER = Path(__file__).parent
 
 
 class Terraform:
-    """A working folder with these files. `settings` are added to the provider's block."""
+    """A working folder with these files, and a running provider. `settings` are added to the provider's block.
+
+    Terraform would start the provider several times for each command, and each start takes seconds.
+    """
 
     def __init__(self, programs, files, settings=""):
         self.programs, self.name = programs, new_name("terraform")
@@ -21,10 +26,11 @@ class Terraform:
         (programs.folder / "provider.tf").write_text(provider.replace("{\n", f"{{\n{settings}\n", 1))
         for file in files:
             shutil.copy(file, programs.folder)
-        # With `init`, each command would first hash the provider's program, which has more than a gigabyte.
-        [folder] = plugins.glob("*/hashicorp/aws/*/*")
-        override = f'provider_installation {{\n dev_overrides {{ "hashicorp/aws" = "{folder}" }}\n}}\n'
-        (programs.home / ".terraformrc").write_text(override)
+        [program] = plugins.glob("*/hashicorp/aws/*/*/terraform-provider-*")
+        output = programs.home / "provider.out"
+        programs.start_for_test(program, "-debug", output=output)
+        said = block_until(lambda: re.search(r"(TF_REATTACH_PROVIDERS)='(.*)'", output.read_text()))
+        programs.environ[said[1]] = said[2]
 
     def __call__(self, command, *arguments):
         return self.programs(self.program, command, "-no-color", *arguments, timeout_s=600)
