@@ -6,10 +6,13 @@ generous, and it is in real time also under a `MockClock`.
 
 import inspect
 import shutil
+import signal
 import time
 from collections.abc import Callable
 
 import trio
+
+from cluster.process import OtherProcess
 
 PATIENCE_S = 120.0
 """The timeout for what must happen, on a busy machine."""
@@ -52,6 +55,15 @@ def _pause_s(began: float, timeout_s: float, seen: object, logs: Callable = str)
     if waited_s > timeout_s:
         raise TimeoutError(f"the condition is not met after {timeout_s} s; last seen: {seen!r}{logs()}")
     return min(max(waited_s / 20, 0.001), 0.5)
+
+
+def kill(pids):
+    """Kill processes so that none sees the end of another, and wait until they have released their locks and ports."""
+    processes = [*map(OtherProcess, pids)]
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for process in processes:
+            process.send_signal(number)
+    block_until(lambda: all(process.has_ended() for process in processes))
 
 
 def remove_in_use(folder):

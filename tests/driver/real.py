@@ -5,7 +5,7 @@ import shutil
 import signal
 import socket
 import subprocess
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,12 +18,12 @@ from chaos.harness.namespaces import address_of, ip, name_of
 from cluster.errors import Refused
 from cluster.local.sections import edit_config
 from cluster.ports import free_ports
-from cluster.process import read_pid, start_time
+from cluster.process import read_pid
 from cluster.work_folder import live_folder
-from tests.driver.commands import wait
 from tests.driver.server import Server
 from tests.folders import short_folder
 from tests.patience import be_patient
+from tests.polling import kill
 
 NEEDED = pytest.mark.skipif(os.getuid() != 0 or shutil.which("ip") is None, reason="namespaces need root and iproute2")
 
@@ -96,11 +96,7 @@ class RealServer(Server):
         os.kill(self.pids()[name], number)
 
     def lose(self):
-        pids = self.pids().values()
-        for pid in pids:
-            with suppress(ProcessLookupError):  # a node ends by itself after its supervisor
-                os.kill(pid, signal.SIGKILL)
-        wait(lambda: not any(map(start_time, pids)))
+        kill(self.pids().values())
 
     def set_link(self, *, is_up):
         ip("-n", name_of(0), "link", "set", f"port{self.number}", "up" if is_up else "down")

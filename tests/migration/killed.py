@@ -12,19 +12,15 @@ import sys
 from contextlib import suppress
 
 from api.cli.main import main
-from cluster.process import start_time
-from tests.polling import block_until
+from tests.polling import kill
 
 FROZEN = "frozen at the moment"
 
 
 def kill_all(leader):
-    """Kill this program with all its processes. None of them sees the end of another."""
-    for number in (signal.SIGSTOP, signal.SIGKILL):
-        for pid in _session_of(leader):
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
-    block_until(lambda: not any(map(start_time, _session_of(leader))))
+    """Kill this program with all its processes, also those that one of them starts at this moment."""
+    for _ in range(2):
+        kill(_session_of(leader))
 
 
 def _session_of(leader):

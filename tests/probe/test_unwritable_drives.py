@@ -2,7 +2,6 @@
 
 import errno
 import itertools
-import os
 import signal
 import subprocess
 import sys
@@ -17,10 +16,9 @@ from api.client.endpoint import Access
 from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
 from cluster.ports import free_ports
-from cluster.process import start_time
 from tests.driver import Http, Running, trilith
 from tests.load import load_in_threads
-from tests.polling import block_until
+from tests.polling import block_until, kill
 from tests.probe.mounted_drives import Drives
 from tests.seeded import random_bytes
 
@@ -54,10 +52,7 @@ class Server:
     def kill(self):
         pid = self.process.pid
         self.process.send_signal(signal.SIGSTOP)
-        roles = [int(one) for one in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-        for one in (*roles, pid):
-            os.kill(one, signal.SIGKILL)
-        block_until(lambda: not any(map(start_time, roles)))
+        kill([pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())])
 
     def probe(self, check):
         return self.http("GET", f"/minio/health/{check}", key=False).status
