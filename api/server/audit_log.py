@@ -172,6 +172,7 @@ class _Destination:
         self._dropped = 0  # lines dropped after the last line in the queue
         self._failed = 0  # lines of all failed writes since the last success
         self._taken: list[Line] = []  # from the queue, and not written yet
+        self._unconfirmed = 0
         self._lines_max = QUEUE_MAX  # of one write
         self._is_failing = False
         self._lost, self._lost_at = 0, -math.inf
@@ -203,8 +204,10 @@ class _Destination:
         finally:
             with move_on_after_running(1, shield=True):
                 await self._flush()
-            if left := len(self._taken) + len(self._queue):
-                _log.warning("audit_log_failed", destination=self._name, reason=f"{left} lines are lost at the stop")
+            if left := len(self._taken) + len(self._queue) + self._unconfirmed:
+                _log.warning(
+                    "audit_log_failed", destination=self._name, reason=f"the stop may lose {plural(left, 'line')}"
+                )
 
     async def _flush(self) -> float:
         """Write all lines. Returns the pause before the next attempt, or 0 if none is needed."""
@@ -225,6 +228,9 @@ class _Destination:
             lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
             try:
                 await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
+            except trio.Cancelled:  # the write goes on, so a second one could double the lines
+                self._unconfirmed += len(batch)
+                raise
             except Unavailable:
                 self._taken[:0] = batch
                 raise

@@ -208,6 +208,18 @@ async def test_a_failing_webhook_is_logged_once_until_it_works_and_then_gets_all
     assert "hunter2" not in logged
 
 
+async def test_the_stop_logs_the_lines_that_a_webhook_has_not_taken(tmp_path, capsys):
+    with receiver() as hook:
+        hook.responding.clear()
+        log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            log.note(request(), 200, "")
+            await until(lambda: hook.bodies)
+            nursery.cancel_scope.cancel()
+    assert "the stop may lose 1 line" in capsys.readouterr().err
+
+
 async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_path: Path) -> None:
     resumed = trio.Event()
     with receiver() as hook:
