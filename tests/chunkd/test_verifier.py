@@ -3,8 +3,10 @@
 import errno
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from math import inf
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +18,7 @@ from chunkd.protocol.messages import VerifierStatus
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from chunkd.verifier import REMEMBERED_S, TURN_S, Verifier
+from cluster.errors import Unavailable
 from cluster.limits import Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put
 from tests.chunkd.daemon import make_config, open_disk
@@ -132,6 +135,15 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
         verifier.note_deleted([deleted])
         await trio.sleep(20)
         assert store.missing() == [missing]
+
+
+async def test_the_scrub_goes_on_after_a_drive_that_did_not_respond(store, tmp_path, autojump_clock):
+    steps = Mock(side_effect=[Unavailable("DriveHangs", "no response"), 1, inf])
+    threads = NoThreads()
+    threads.read = AsyncMock(return_value=SimpleNamespace(step=steps))
+    with trio.move_on_after(10 * module.IDLE_S):
+        await Verifier(store, tmp_path, make_config(tmp_path), threads)._scrub_forever()
+    assert steps.call_count == 3
 
 
 async def test_all_callers_share_one_budget(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:

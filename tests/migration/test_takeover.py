@@ -242,13 +242,10 @@ MOMENTS = (
 """Each moment is later in the takeover than the moment before, and the counts begin again with each start."""
 
 
-@pytest.mark.sample("some", rest="soak")
-@pytest.mark.parametrize("numbers", [(0, 10, 14, 17, 19), range(len(MOMENTS))], ids=["some", "all"])
-def test_kills_at_many_moments_change_no_result(filled, numbers):
+def test_kills_at_many_moments_change_no_result(filled):
     volume = filled()
     files = files_of(volume.folders)
-    for number in numbers:
-        pattern, count = MOMENTS[number]
+    for number, (pattern, count) in enumerate(MOMENTS):
         with volume.trilith([sys.executable, "-m", "tests.migration.killed", pattern, str(count)]) as new:
             try:
                 block_until(lambda: FROZEN in new.said or "is ready" in new.said or new.process.poll() is not None)

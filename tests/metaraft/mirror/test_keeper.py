@@ -24,6 +24,7 @@ from metaraft.backup.backup_file import verify
 from metaraft.journal.records import HEADER_BYTES
 from metaraft.mirror import drive, keeper, newer_state, verification
 from metaraft.mirror.reader import find_mirrors
+from metaraft.mirror.writer import Notes, write_notes
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
 from metaraft.protocol.commands.named_keys import RemoveNamedKey
 from metaraft.protocol.commands.steward import Touch
@@ -155,6 +156,15 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
             next(entries)
         await host.members.start(1)
         await host.mirrored(instead_of=mirror.folder)
+
+
+async def test_a_mirror_with_a_note_of_damage_is_not_continued_after_a_restart():
+    async with host_with(1) as host:
+        mirror = await host.mirrored()
+        await host.members.stop(1)
+        write_notes(mirror.folder, Notes(damage="the scrub has found a bad row"))
+        await host.members.start(1)
+        assert await host.mirrored(instead_of=mirror.folder) != mirror
 
 
 @pytest.mark.slow

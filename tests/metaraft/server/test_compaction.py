@@ -46,6 +46,7 @@ async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy
 
     async def follow_between_writes(self, copy):
         await client.commit(put("other", b"during the copy"), deadline=soon())
+        await members.running[1]._maybe_cut()  # it must keep the entries that the copy lacks
         await follow(self, copy)
         await client.commit(put("k", b"last"), deadline=soon())
 

@@ -1,6 +1,7 @@
 """Members' reports count for the slot assignments in force only."""
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
@@ -76,6 +77,7 @@ def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None
     assert refusal is not None
     assert (refusal.code, "slot 3" in str(refusal), "even deletes" in str(refusal)) == ("NoSpace", True, True)
     assert weighed(*told, now=AGE_S_MAX + 0.1).refusal_of_all is None
+    assert "map_bytes" in str(weighed(told[0], replace(told[1], short_of_map=True)).refusal_of_all)
     retired = report("3.0", used_up=True)
     assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).refusal_of_all is None
 

@@ -85,6 +85,16 @@ def test_the_first_matching_route_decides_at_the_time_of_the_write():
     assert [key for key, _ in meta.drain()] == ["a/2", "a/2", "a/keep/1", "d"]
 
 
+def test_a_late_report_does_not_end_the_wait_of_a_version_that_is_to_be_sent_anew():
+    meta = Replicated()
+    meta.route(Route("t"))
+    meta.do(put("a"))
+    [first] = meta.heads()
+    meta.do(NoteDelivery("a", first.revision, first.turn, Delivery(meta.link.link_id), is_missing=True))
+    meta.note(first)
+    assert meta.drain() == [("a", first.revision)]
+
+
 def test_existing_versions_go_before_new_ones_and_never_after_one_that_was_sent():
     meta = Replicated()
     old = [meta.do(put(key)).revision for key in "aaabbb"]
