@@ -190,9 +190,9 @@ class Unextracted(msgspec.Struct, frozen=True):
 
 
 class Extracted(msgspec.Struct):
-    """Counts the keys that were `restored`, were `present` already, had something `newer`, were `deleted` at the time
-    of the run, or have `failed`. `versions` with `size` bytes were written, and former ones were `left_out`. The lists
-    have the first 1,000 keys."""
+    """Counts the keys that were `restored`, were `present` already, kept something `newer` or different, were
+    `deleted` at the time of the run, or have `failed`. `versions` with `size` bytes were written, and former ones were
+    `left_out`. The lists have the first 1,000 keys."""
 
     run: str
     restored: int = 0

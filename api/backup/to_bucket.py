@@ -1,17 +1,22 @@
 """Brings objects of a run back into a running cluster, with the ids and dates of their versions.
 
+* Without `overwrite`, a key that is served keeps its answer. The exception is a former version that an unfinished
+  attempt of the same command has written, so an interrupted command can be repeated.
 * A write always becomes the newest version of its key. So `plan_key` writes only what is newer than all that the key
-  has, and an interrupted command can be repeated. With `overwrite`, the saved current version is the one exception.
+  has. With `overwrite`, the saved current version is the one exception.
 * Each write is conditional on the current object, so the write of a client is never replaced unasked.
 """
 
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import batched, takewhile
+from math import inf
 from operator import attrgetter
+from pathlib import Path
 from typing import NamedTuple
 
+from blake3 import blake3
 from msgspec.structs import replace
 
 from api.admin.schema import Extracted
@@ -49,12 +54,19 @@ class Plan(NamedTuple):
     left_out: int
 
 
-def plan_key(saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool) -> Plan | None:
-    """Both lists have the newest version first. None means that the key has something newer, and stays as it is."""
+def plan_key(
+    saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool, began: float = inf
+) -> Plan | None:
+    """Both lists have the newest version first. The first attempt of this restore `began` at that revision. None means
+    that the key has something else, and stays as it is."""
     known, there, current = {*map(_identity, saved)}, {*map(_identity, live)}, saved[0]
     markers = [*takewhile(lambda one: one.delete_marker and _identity(one) not in known, live)]
     rest = live[len(markers) :]
     is_on_top = bool(rest) and _identity(rest[0]) == _identity(current)
+    if rest and not (markers or rest[0].delete_marker or is_on_top or overwrite):
+        is_unfinished = rest[0].revision > began and _identity(rest[0]) in known
+        if not is_unfinished:
+            return None
     writes = missing = [one for one in saved if _identity(one) not in there]
     if rest:
         after_ms = -1 if _identity(rest[0]) in known else rest[0].created_ms
@@ -83,8 +95,16 @@ def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrit
         cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "a version with its former id and date")
         notes = _provide_bucket(cluster, saved, source, into)
         bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
+        command = repr((saved.run.name, name, bucket.bucket_id)).encode()
+        record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
+        began = _first_revision(record, cluster.call(cluster.admin.space).revision)
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
-            done = saved.take_all(keys, _Keys(cluster, saved, writer, name.bucket, bucket, overwrite).take)
+            done = saved.take_all(keys, _Keys(cluster, saved, writer, name.bucket, bucket, overwrite, began).take)
+    if not done.failed:
+        with suppress(OSError):
+            record.unlink()
+    if lost := len(writer.lost_locks):
+        notes.append(f"{into} has no object lock, so a retention or legal hold is gone from {lost:,} of the versions")
     if done.left_out and bucket.versioning == "off":
         notes.append(f"{into} has no versioning, and takes only current versions")
     elif done.left_out:
@@ -92,6 +112,15 @@ def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrit
     if bucket.lifecycle and done.restored:
         notes.append(f"the lifecycle rules of {into} count from the former dates, and may delete the objects again")
     return replace(done, notes=notes)
+
+
+def _first_revision(record: Path, present: int) -> int:
+    """The revision at which the first unfinished attempt began. A lost record only makes `plan_key` write less."""
+    with suppress(OSError, ValueError):
+        return int(record.read_text())
+    with suppress(OSError):
+        record.write_text(str(present))
+    return present
 
 
 def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: str) -> list[str]:
@@ -125,6 +154,7 @@ class _Keys:
     source: str
     bucket: Bucket
     overwrite: bool
+    began: int
 
     def take(self, versions: list[ListedVersion]) -> Taken:
         key, by_revision = versions[0].key, {one.revision: one for one in versions}
@@ -135,7 +165,7 @@ class _Keys:
         live, current = self._live(key), versions[0]
         there = {*map(_identity, live)}
         healed = sum(self._heal(by_revision[one.revision], id_of(one)) for one in versions if _identity(one) in there)
-        if (plan := plan_key(versions, live, overwrite=self.overwrite)) is None:
+        if (plan := plan_key(versions, live, overwrite=self.overwrite, began=self.began)) is None:
             return Taken("newer")
         writes = [(one, Original(id_of(one), one.created_ms, one.etag)) for one in plan.writes]
         if plan.again and not self._is_current(current, live[0]):

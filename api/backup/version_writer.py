@@ -3,6 +3,7 @@
 * Chunks are stored as the backup has them, under the bucket's present scheme. So SSE-C needs no key.
 * An object key is wrapped anew, because its named key may have been rotated since the run.
 * A plain version is encrypted on its way if the bucket demands that.
+* A version keeps its lock, and does not get the default retention of the bucket.
 """
 
 import hashlib
@@ -22,6 +23,7 @@ from api.backup.catalog import Content
 from api.backup.connection import Connection
 from api.backup.fill import files_of, store_files
 from api.backup.objects import SavedRun
+from api.client.s3_writes import lasting_lock
 from api.data.chunk_rows import QUERIED_MAX
 from api.data.pending_chunks import RENEWALS_FULL
 from api.encryption.choice import Choice, chosen
@@ -33,9 +35,11 @@ from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Corrupt, Refused, TrilithError
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Ack, StoredChunk, StoredFragment
+from metaraft.protocol.commands.locks import SetRetention
 from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.locks import Lock, Retention
 from metaraft.protocol.model import (
     Assembled,
     Bucket,
@@ -47,20 +51,28 @@ from metaraft.protocol.model import (
     Parts,
     Scheme,
     Version,
+    Which,
     scheme_for,
 )
-from metaraft.protocol.originals import Original
+from metaraft.protocol.originals import Original, version_id
 from metaraft.protocol.results import ObjectDone
 from metaraft.state.uploads import NONCE_BYTES
 
 _OPERATOR = Principal("", "root", "backup")
 
+_ENDED = Retention("GOVERNANCE", 0)
+"""A write with this retention does not get the bucket's default. It protects nothing, so it can be removed."""
+
 
 class VersionWriter:
-    """Writes versions of the saved bucket `source` into `bucket`, for any number of threads."""
+    """Writes versions of the saved bucket `source` into `bucket`, for any number of threads.
+
+    `lost_locks` has the revisions of the written versions that were protected, if the bucket has no object lock.
+    """
 
     def __init__(self, cluster: Connection, saved: SavedRun, source: Bucket, bucket: Bucket) -> None:
         config = cluster.admin.config
+        self.lost_locks: list[int] = []
         self._cluster = cluster
         self._saved = saved
         self._bucket = bucket
@@ -82,6 +94,21 @@ class VersionWriter:
 
     def write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
         """Raises as `SavedRun`, `store_files`, `KeyService` and the commands."""
+        bucket, lock = self._bucket, version.lock or Lock()
+        if bucket.lock is None or isinstance(version.body, DeleteMarker):
+            done = self._write(key, replace(version, lock=None), original, condition)
+            if lasting_lock(lock, 1000 * time.time()) != Lock():
+                self.lost_locks.append(done.revision)
+            return done
+        if bucket.lock.default is None or lock.retention is not None:
+            return self._write(key, version, original, condition)
+        done = self._write(key, replace(version, lock=Lock(_ENDED, lock.hold)), original, condition)
+        self.commit(
+            SetRetention(bucket.name, key, None, Which.of(version_id(done.revision, done.null, done.stored_id)))
+        )
+        return done
+
+    def _write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
         bucket, body = self._bucket, version.body
         owner = version.owner if self._is_home else bucket.owner
         if isinstance(body, DeleteMarker):
@@ -104,7 +131,7 @@ class VersionWriter:
             condition=condition,
             tags=version.tags,
             acl=version.acl if self._is_home else None,
-            lock=version.lock if bucket.lock else None,
+            lock=version.lock,
             encryption=encryption,
             storage_class=defined.storage_class.name if defined else "",
             original=original,

@@ -87,7 +87,7 @@ def ls(
 @click.option("--into", type=BUCKET, help="Write into this bucket of the running cluster, which is made if needed.")
 @run_option
 @version_option("Only this version of the key.")
-@click.option("--overwrite", is_flag=True, help="Also replace files and objects that are newer.")
+@click.option("--overwrite", is_flag=True, help="Also replace newer files, and objects that differ.")
 @click.option("--customer-key", type=_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER.")
 @dir_option()
 @key_option
@@ -153,13 +153,13 @@ def _print_content(saved: SavedRun, name: Name, customer_key: bytes | None) -> N
 
 def _print(done: Extracted) -> None:
     for key in done.newer_keys:
-        say(f"newer, and kept: {shown(key)}")
+        say(f"different, and kept: {shown(key)}")
     for one in done.failures:
         say(shown(f"failed: {one.key}: {one.code}: {one.message}"))
     others = (
         (done.present, "there already"),
         (done.deleted, "deleted before the run"),
-        (done.newer, "newer, which --overwrite replaces"),
+        (done.newer, "different, which --overwrite replaces"),
         (done.failed, "failed"),
     )
     rest = "".join(f"; {count:,} {what}" for count, what in others if count)

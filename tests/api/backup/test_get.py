@@ -22,13 +22,15 @@ from api.cli.slow_requests import post_slow
 from api.client.encryption import customer_key_headers
 from api.client.names import Name
 from api.client.s3 import S3Client, path_of
-from api.client.s3_writes import begin_upload, complete_upload, part_element
+from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element
 from cluster.errors import Refused
 from cluster.limits import MIB
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.locks import BucketLock, DefaultRetention
+from metaraft.protocol.model import Coded, Replicated, Which
 from metaraft.protocol.queries.objects import ListedVersion
 from tests.api.backup.site import blocking, body_of, flip, running_site
 from tests.api.cli.served import invoke
@@ -166,6 +168,43 @@ async def test_no_former_version_goes_above_a_later_one_even_if_the_current_one_
         assert "an earlier version is the current" in str(await get(site, "default/a", "--into", "new", code=8))
 
 
+async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_path, monkeypatch):
+    def refuse_markers(self, key, version, *rest, write=version_writer.VersionWriter.write):
+        if not version.etag:
+            raise Refused("Broken", "as if it were killed here")
+        return write(self, key, version, *rest)
+
+    async with with_s3(tmp_path) as (site, s3):
+        await site.commit(SetVersioning("default", "enabled"))
+        await site.put("a")
+        await site.delete("a")
+        await site.add()
+        saved = await blocking(history, s3, "default")
+        await site.commit(DeleteObject("default", "a", which=Which.of(saved[1][1])))
+        assert (await get(site, "default", "--into", "default"))["newer_keys"] == ["a"]
+        await site.assert_readable("a")
+        with monkeypatch.context() as patch:
+            patch.setattr(version_writer.VersionWriter, "write", refuse_markers)
+            await get(site, "default/a", "--into", "new", code=8)
+        await get(site, "default/a", "--into", "new")
+        assert await blocking(history, s3, "new") == saved
+        await site.commit(DeleteObject("new", "a", which=Which.of(saved[1][1])))
+        assert (await get(site, "default/a", "--into", "new"))["newer"] == 1
+
+
+async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path):
+    async with with_s3(tmp_path) as (site, s3):
+        await site.commit(CreateBucket("vault", "", Replicated(3), lock=BucketLock()))
+        for key, hold in (("free", "OFF"), ("held", "ON")):
+            headers = {"x-amz-object-lock-legal-hold": hold} | md5_header(hashlib.md5(b"x").digest())
+            await blocking((await blocking(s3.send, "PUT", f"/vault/{key}", b"x", {}, headers)).body)
+        await site.add()
+        await site.commit(CreateBucket("strict", "", Replicated(3), lock=BucketLock(DefaultRetention("COMPLIANCE", 7))))
+        assert (await get(site, "vault", "--into", "strict"))["notes"] == []
+        assert await blocking(history, s3, "strict") == await blocking(history, s3, "vault")
+        assert "gone from 1 of the versions" in (await get(site, "vault", "--into", "default"))["notes"][0]
+
+
 @pytest.mark.exhaustive
 async def test_a_damaged_file_is_replaced_although_it_has_the_saved_date(tmp_path):
     async with with_s3(tmp_path) as (site, _):
@@ -199,7 +238,10 @@ def test_a_plan_ends_on_the_saved_version_and_hides_nothing_newer_unless_told(ki
     ]
     saved, live = made[:count], [one for one, (_, is_left) in zip(made, kinds, strict=True) if is_left]
     plan = plan_key(saved[::-1], live[::-1], overwrite=overwrite)
-    assert (plan is None) == (not overwrite and any(not one.delete_marker and one not in saved for one in live))
+    has_newer = any(not one.delete_marker and one not in saved for one in live)
+    serves_other = bool(live) and not live[-1].delete_marker and live[-1] != saved[-1]
+    assert (plan is None) == (not overwrite and (has_newer or serves_other))
+    assert (plan_key(saved[::-1], live[::-1], overwrite=overwrite, began=0) is None) == (not overwrite and has_newer)
     if plan is not None:
         after = [one for one in live if one not in plan.markers] + plan.writes + saved[-1:] * plan.again
         assert after[-1] == saved[-1] or (after[-1].delete_marker and saved[-1].delete_marker)

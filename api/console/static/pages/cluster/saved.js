@@ -17,7 +17,7 @@ const Outcome = ({ done, onClose }) => html`
       ${done.present > 0 && ` ${plural(done.present, "was", "were")} there already.`}
       ${done.left_out > 0 && ` ${plural(done.left_out, "former version was", "former versions were")} left out.`}</p>
     ${done.notes.map((note) => html`<p>${sentence(note)}</p>`)}
-    ${done.newer > 0 && html`<${Problems} title=${`${count(done.newer)} kept:`} items=${done.newer_keys.map((key) => ({ key, message: "the bucket has a newer object" }))} />`}
+    ${done.newer > 0 && html`<${Problems} title=${`${count(done.newer)} kept:`} items=${done.newer_keys.map((key) => ({ key, message: "the bucket has a different object" }))} />`}
     ${done.failed > 0 && html`<${Problems} title=${`${count(done.failed)} failed:`} items=${done.failures} />`}
   <//>
 `;
@@ -35,7 +35,7 @@ function BringBack({ request, onClose }) {
       <p><strong class="break">${request.bucket}/${request.prefix}</strong> returns with its versions and dates. The work goes on if you close this dialog or the console.</p>
       <label>Into the bucket<input name="into" defaultValue=${request.bucket} required autocapitalize="off" spellcheck="false" />
         <small>A missing bucket is created.</small></label>
-      <label><input type="checkbox" name="overwrite" role="switch" /> Also replace newer objects</label>
+      <label><input type="checkbox" name="overwrite" role="switch" /> Also replace different objects</label>
     <//>
   `;
 }
