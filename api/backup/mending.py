@@ -29,6 +29,9 @@ SHARE_BYTES_MIN = 64 * MIB
 """Each run reads about this much at least, and so all of a small backup (chosen)."""
 
 _RING = 1 << 32
+_SETTLED = ".settled"
+"""The suffix of an empty file that ends a verdict which the store refuses to delete."""
+
 _NAMES_MAX = 10_000
 """Damaged files in one list. After a full list, the next run reads everything."""
 
@@ -98,12 +101,14 @@ class Mending:
     def settle(self) -> None:
         """Delete the verdicts, after the new manifest is written. Raises Corrupt (BackupDamaged) for a later one."""
         for name in self.verdicts:
-            self._destination.store.discard(name)
+            if not self._destination.store.delete(name, or_hide=True):
+                self._destination.store.write(name + _SETTLED, [])
         if self._list_verdicts():
             raise Corrupt("BackupDamaged", "another command has found damage during this run; the next run mends it")
 
     def _list_verdicts(self) -> list[str]:
-        return sorted(file.name for file in self._destination.store.files("verdicts") if file.size)
+        sizes = {file.name: file.size for file in self._destination.store.files("verdicts")}
+        return sorted(name for name, size in sizes.items() if size and name + _SETTLED not in sizes)
 
     def _is_due(self, name: str) -> bool:
         return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING < self._length

@@ -33,7 +33,7 @@ HOLE = b"\0"
 
 _READ_ATTEMPTS = 4
 _VERSIONS_MAX = 100_000
-"""Versions of one file. A lock gains one each minute."""
+"""Versions of one file. A lock of an earlier release gains one each minute."""
 
 
 class Listed(NamedTuple):
@@ -58,11 +58,6 @@ class Store(Protocol):
 
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
         """Delete a file for good, and return whether the store allows that. `or_hide` accepts a delete marker."""
-
-    def discard(self, name: str) -> None:
-        """Delete or hide a file, or else empty it."""
-        if not self.delete(name, or_hide=True):
-            self.write(name, [])
 
     def try_flock(self, held: ExitStack, *, exclusive: bool) -> bool:
         """Lock the store in the kernel until `held` closes. False if it is busy, or not on a drive of this machine."""

@@ -72,6 +72,26 @@ def test_a_late_renewal_does_not_revive_a_lock(tmp_path, monkeypatch):
             lock.require()
 
 
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_lock_is_renewed_and_released_without_replacing_a_file(tmp_path, monkeypatch, deletes):
+    def write_once(store, name, pieces, write=FolderStore.write):
+        assert not (tmp_path / name).exists()
+        write(store, name, pieces)
+
+    monkeypatch.setattr(FolderStore, "write", write_once)
+    monkeypatch.setattr(FolderStore, "delete", FolderStore.delete if deletes else lambda *_, **__: False)
+    with Lock(FolderStore(tmp_path), exclusive=True).held() as lock:
+        for _ in range(5):
+            for file in tmp_path.glob("locks/*"):
+                os.utime(file, (0, file.stat().st_mtime - 0.4 * EXPIRY_S))
+            lock._written_at -= 0.4 * EXPIRY_S
+            lock._renew()
+        lock.require()
+        assert len([*tmp_path.glob("locks/*")]) == (2 if deletes else 6)
+        assert not can_lock(tmp_path, False)
+    assert can_lock(tmp_path, True)
+
+
 def test_a_folder_that_vanishes_during_a_run_is_not_created_again(tmp_path):
     store = FolderStore(tmp_path / "drive")
     store.write("packs/a", [b"a"])
