@@ -1,5 +1,6 @@
 """What the object port does for browsers, around the router: it protects the console, and answers as MinIO does."""
 
+import re
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from copy import replace
@@ -15,6 +16,9 @@ from cluster.config import S3Config
 from cluster.errors import Refused
 
 _TO_CONSOLE = frozenset({b"/", b"/index.html", b"/minio", b"/minio/", b"/minio/login"})
+
+_PUBLIC_HOST = re.compile(r"[\w.-]+\.[a-z][\w-]*(:80|:443)?")
+"""A proxy's upstream has an address, a name without a dot, or another port."""
 
 
 class Browsers:
@@ -34,15 +38,14 @@ class Browsers:
         return response.with_headers(sandbox_for(response.headers)) if is_page else response
 
     def _may_share_origin(self, request: Request) -> bool:
-        """Whether a browser may have this response at the console's origin. A proxy can replace the Host header, so a
-        console below a path shares every host that is not known to be another."""
+        """Whether a browser may have this response at the console's origin. A proxy can add or drop the port in the
+        Host header, or replace the header by its upstream. So only a host that is known to be another is safe."""
         host, console = request.headers.get("host", "").lower(), self._console
-        if not console.path.strip("/"):
-            return host == console.netloc.lower().removesuffix(":443").removesuffix(":80")
         if (name := host_name(host)) == host_name(console.netloc):
             return True
         is_public_url = host == urlsplit(self._section.public_url).netloc and name not in ("localhost", "127.0.0.1")
-        return not (is_public_url or self._router.is_of_bucket(request.headers))
+        has_own_name = not console.path.strip("/") and _PUBLIC_HOST.fullmatch(host)
+        return not (is_public_url or has_own_name or self._router.is_of_bucket(request.headers))
 
     def _like_minio(self, request: Request) -> Awaitable[Response]:
         headers = request.headers

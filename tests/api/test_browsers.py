@@ -56,15 +56,21 @@ async def test_only_a_person_is_led_to_the_console(settings, location) -> None:
             assert "location" not in (await cluster.call("GET", "/", headers=PERSON | other, key=None)).headers
 
 
-@pytest.mark.parametrize(("path", "shared"), [("", ["example.com"]), ("/ui/", ["example.com", "upstream:9000"])])
-async def test_a_stored_page_is_in_a_sandbox_where_the_console_may_have_its_origin(path, shared) -> None:
+@pytest.mark.parametrize(
+    ("path", "apart"), [("", ["files.example.com"]), (":8443", ["files.example.com"]), ("/ui/", [])]
+)
+async def test_a_stored_page_is_in_a_sandbox_where_the_console_may_have_its_origin(path, apart) -> None:
     section = S3Config(console_url=f"https://example.com{path}", public_url="https://s3.example.com")
     async with running_cluster(chunkds=0, s3=section) as cluster:
         await publish(cluster, "site")
-        for host in ("example.com", "upstream:9000", "s3.example.com"):
+        shared = ("example.com", "Example.com.:443", "upstream", "upstream.lan:9000", "10.0.0.1")
+        for host in (*shared, "s3.example.com", "files.example.com"):
             for target in ("/site/a", "/buckets/site/objects/a"):
                 answer = await cluster.call("GET", target, headers={"host": host}, key=None)
-                assert (answer.body, POLICY in answer.headers) == (b"<p>", host in shared), (host, target)
+                assert (answer.body, POLICY in answer.headers) == (b"<p>", host not in (*apart, "s3.example.com")), (
+                    host,
+                    target,
+                )
 
 
 async def test_a_signature_survives_only_the_changes_that_have_no_effect() -> None:
