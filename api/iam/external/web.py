@@ -21,7 +21,22 @@ _USER_BYTES_MAX = 4096
 
 
 async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
-    """The user for a new session. Raises Refused (AccessDenied), Unavailable."""
+    """The user for a new session. Raises Refused (AccessDenied), Unavailable.
+
+    Only a sign-in shows that the issuer has changed a user's rights. The user's access keys then follow, and after a
+    refusal they have no rights.
+    """
+    try:
+        user = await _admit(rights, config, claims)
+    except Refused as error:
+        if error.code == "AccessDenied" and config.policy_claim:
+            await _update_keys(rights, msgspec.structs.replace(web_user(claims, ()), claims=()))
+        raise
+    await _update_keys(rights, user)
+    return user
+
+
+async def _admit(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
     user = web_user(claims, await _claimed_policies(rights, config.policy_claim, claims) if config.policy_claim else ())
     await add_rights(rights, user, [config])
     if len(msgspec.json.encode(user.claims)) > _USUAL_BYTES_MAX:
@@ -33,13 +48,10 @@ async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...])
         raise Refused(
             "AccessDenied", f"your policies' names and the claims that they use exceed {_USER_BYTES_MAX} bytes"
         )
-    await _update_keys(rights, user)
     return user
 
 
 async def _update_keys(rights: Rights, user: WebUser) -> None:
-    """Only a sign-in shows that the issuer has changed a user's rights. The user's access keys then follow."""
-
     def lasting(one: WebUser) -> object:
         return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
 
@@ -60,6 +72,8 @@ async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig
         raise Refused("InvalidCredentials", f"the issuer of {user.name} is not configured")
     await rights.add_named(config.policies, "oidc.policies")
     if config.policy_claim:
+        if not user.policies:
+            raise Refused("AccessDenied", f"the last sign-in of {user.name} was refused, so this key has no rights")
         await rights.add_named(user.policies, f"the claim {config.policy_claim}", required=False)
     await rights.add_entity("user", stand_in_name(user))
     rights.facts |= {f"jwt:{name}": value for name, value in user.claims}

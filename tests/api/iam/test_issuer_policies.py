@@ -135,6 +135,9 @@ async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_i
         await ann.done("ListAccessKeys")
         made = (await ann.done("CreateAccessKey"))["AccessKey"]
         assert await rights(key := Client(cluster, made["AccessKeyId"], made["SecretAccessKey"])) == "GET PUT"
+        for claim, left in (({"policy": "staff"}, ""), ({"policy": "readwrite"}, "GET PUT"), ({}, "")):
+            await assume(cluster, token_of(issuer.url, **claim))
+            assert await rights(key) == left
         await assume(cluster, token_of(issuer.url, policy="readonly"))
         assert await rights(key) == "GET"
         [listed] = (await Admin(cluster)("GET idp/openid/list-access-keys-bulk", users="ann"))[0]["users"]
