@@ -27,6 +27,9 @@ from cluster.work_folder import identity_of
 if TYPE_CHECKING:  # most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
 
+FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
+"""Signals that a process gets for its own errors. Windows, where the command imports this module, lacks SIGBUS."""
+
 _PR_SET_PDEATHSIG = 1
 _PIDFD_OPEN = 434  # the same on all architectures (Linux, scripts/syscall.tbl)
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # malloc.h

@@ -36,7 +36,7 @@ metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.backup
 metaraft.state < metaraft.check < metaraft.recovery
 metaraft.query, metaraft.state < metaraft.query.dispatch < metaraft.storage
-metaraft.backup < metaraft.mirror < metaraft.recovery, metaraft.server < metaraft
+metaraft.backup < metaraft.mirror < metaraft.rebuild < metaraft.recovery, metaraft.server < metaraft
 metaraft.server < metaraft.mending < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members

@@ -18,11 +18,12 @@ from cluster.local.hints import program
 from cluster.local.setup import unpack_setup
 from metaraft.protocol.model import Disk
 from metaraft.protocol.originals import version_id
-from metaraft.recovery.rebuild import rebuild
+from metaraft.rebuild.logs import Position
+from metaraft.recovery.newest import rebuild
 from metaraft.recovery.salvage.findings import CLOSING_POLICY, Closed, Lost, Surroundings
 from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import Position, Source
+from metaraft.recovery.sources import Source
 
 LOSSES_FILE = "losses.txt"
 
@@ -45,7 +46,7 @@ def newest_state(found: Remains, sources: Sequence[Source], setup: bytes, root: 
     with suppress(Corrupt):
         manifest = rebuild(sources, setup, file)
         whole = Position(manifest.term, manifest.index)
-    if all(one.start is not None for one in sources):
+    if whole is not None and all(one.start is not None for one in sources):
         return losses
     with listing.open("w", encoding="utf-8") as target:
 

@@ -24,8 +24,9 @@ from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.mirror.writer import Notes, read_notes
 from metaraft.raft.membership import RESIZE_LEVEL, is_batch
-from metaraft.recovery.rebuild import no_metadata
-from metaraft.recovery.sources import Position, Source
+from metaraft.rebuild.logs import Position
+from metaraft.recovery.newest import no_metadata
+from metaraft.recovery.sources import Source
 
 
 def choose_sources(found: Remains, wanted: str | None) -> list[Source]:

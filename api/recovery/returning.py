@@ -9,7 +9,8 @@ from chunkd.store.layout import FolderFormat
 from cluster.errors import Refused
 from cluster.local.restored import Restored, Snapshot
 from cluster.text import plural
-from metaraft.recovery.sources import Changes, Position, Source
+from metaraft.rebuild.logs import Position
+from metaraft.recovery.sources import Changes, Source
 from metaraft.storage.database import ORIGIN_INDEX
 
 

@@ -245,26 +245,6 @@ def replay_all(disk: Disk, directory: Path, owner: Owner, *, skim: bool) -> Reco
     return Recovered(replay.index, segments, replay.term, replay.voted_for)
 
 
-def salvage(disk: Disk, directory: Path, owner: Owner) -> tuple[LogIndex, list[Segment], Corrupt | None]:
-    """The skimmed log up to its end or the first damage that shows, and that damage. Changes nothing. Raises as
-    `recover` if the first header is unusable."""
-    found = sequences(disk, directory)
-    segments = [_check_header(disk, directory, owner, found[0])]
-    replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
-    try:
-        for sequence in found[1:]:
-            try:
-                successor = _check_header(disk, directory, owner, sequence)
-            except Corrupt:
-                break  # the seal of the last good segment reports it
-            _replay_older(disk, segments[-1], successor, replay, skim=True)
-            segments.append(successor)
-        _replay_newest(disk, segments[-1], replay)
-    except Corrupt as error:
-        return replay.index, segments, error
-    return replay.index, segments, None
-
-
 def verify_sealed(disk: Disk, segment: Segment) -> None:
     """Read all records of a sealed segment. Raises Corrupt (JournalRot), OSError."""
     with _opened(disk, segment.path) as fd:

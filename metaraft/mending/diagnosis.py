@@ -19,12 +19,12 @@ from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import check_bytes, read_manifest
 from metaraft.journal.segments import Owner, read_incarnation, replay_all
-from metaraft.mending.isolation import isolated
-from metaraft.mending.logs import Position
 from metaraft.mirror.drive import reason_of
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.mirror.writer import Notes, read_notes, write_notes
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import Position
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.inspect import FORMAT_KEY, check_cluster, walk_rows

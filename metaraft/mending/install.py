@@ -15,7 +15,7 @@ from cluster.config import Config
 from cluster.disk import Disk, sync_directory
 from metaraft.journal.journal import Journal
 from metaraft.journal.segments import SUFFIX
-from metaraft.mending.logs import Position
+from metaraft.rebuild.logs import Position
 from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.server import crash_marker
 from metaraft.snapshot.install import MARKER_FILE

@@ -17,10 +17,11 @@ from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.mending.diagnosis import DatabaseFacts, JournalFacts
 from metaraft.mending.install import DRAFT, commit, write_journal
-from metaraft.mending.logs import Position, join
-from metaraft.mending.rebuild import Built, Database, Remains, Route
+from metaraft.mending.remains import Built, Candidate, Database, Remains
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended
+from metaraft.rebuild.logs import Position, join
+from metaraft.rebuild.routes import Route
 from metaraft.storage.database import ORIGIN_INDEX
 from metaraft.storage.quarantine import is_quarantined
 from metaraft.storage.stamp import Stamp, database_of, inode_of, read_stamp, write_stamp
@@ -42,18 +43,18 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
     of the first. Raises Corrupt (NotMended), Unavailable, UnknownMeaning, OSError."""
     remains, first = _gather(config, members), members[0]
     is_copy = any(one.database.is_copy for one in members)
-    routes = [route for route in remains.routes() if _is_acceptable(route, remains, members, is_copy=is_copy)]
+    found = [one for one in remains.candidates() if _is_acceptable(one, remains, members, is_copy=is_copy)]
     if only_extends:
-        routes = [one for one in routes if join(remains.stretches, first.journal.end or one.end, one.end)]
-        if not routes:
+        found = [one for one in found if join(remains.stretches, first.journal.end or one.route.end, one.route.end)]
+        if not found:
             return
     with _drafts(members, cause):
-        route, built = _build_best(remains, routes, first.folder, cause)
-        assigned = built.membership.assignments
+        best, built = _build_best(remains, found, first.folder, cause)
+        route, assigned = best.route, built.membership.assignments
         present = built.membership.voters & {one.node.slot for one in members}
         if len(present) < built.membership.majority or assigned.keys() - local_slots(config, built.membership):
             raise Corrupt("NotMended", f"{cause}; the metadata names further members, which may have gone on")
-        mended = Mended(_now_ms(), cause, route.sources, _doubt(route, built, remains, members), is_copy)
+        mended = Mended(_now_ms(), cause, best.sources, _doubt(route, built, remains, members), is_copy)
         incarnations = {slot: one.incarnation for slot, one in assigned.items()}
         current = [
             one
@@ -72,10 +73,10 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
 def rewrite_database(config: Config, member: Examined, cause: str) -> None:
     """Write the valid rows of a member's database into a new file. Its journal stays. Raises as `mend`."""
     start = member.database.applied or Position()
-    route = Route(Database("the rows of its database", start, database_of(member.folder)), [], start)
+    own = Candidate(Database("the rows of its database", start, database_of(member.folder)), Route(start, (), start))
     with _drafts([member], cause):
-        _build_best(Remains(config), [route], member.folder, cause)
-        _commit(member, Mended(_now_ms(), cause, route.sources, is_copy=member.database.is_copy))
+        _build_best(Remains(config), [own], member.folder, cause)
+        _commit(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
 
 
 def _gather(config: Config, members: Sequence[Examined]) -> Remains:
@@ -109,11 +110,12 @@ def _is_proven(end: Position, remains: Remains, members: Sequence[Examined]) -> 
     return (log.has_end and log.last_index == end.entry) or (stop is not None and stop.last_index == end.entry)
 
 
-def _is_acceptable(route: Route, remains: Remains, members: Sequence[Examined], *, is_copy: bool) -> bool:
+def _is_acceptable(candidate: Candidate, remains: Remains, members: Sequence[Examined], *, is_copy: bool) -> bool:
+    database, route = candidate
     is_newest = not _lacking(route.end, remains, members)
-    if route.database.file is None:  # the log of a restored cluster has entry 1 too, but not the first rows
+    if database.file is None:  # the log of a restored cluster has entry 1 too, but not the first rows
         return (is_newest and _is_proven(route.end, remains, members)) or (is_copy and route.end.entry > ORIGIN_INDEX)
-    return is_newest or is_copy or not route.database.is_mirror
+    return is_newest or is_copy or not database.is_mirror
 
 
 def _doubt(route: Route, built: Built, remains: Remains, members: Sequence[Examined]) -> str:
@@ -131,10 +133,10 @@ def _is_whole(journal: JournalFacts, remains: Remains, slot: int, end: Position)
     return journal.end == end and join(remains.journals[slot].stretches, first, end) is not None
 
 
-def _build_best(remains: Remains, routes: Sequence[Route], folder: Path, cause: str) -> tuple[Route, Built]:
-    for route in routes:
-        if (built := remains.build(route, folder / DRAFT / "store")) is not None:
-            return route, built
+def _build_best(remains: Remains, found: Sequence[Candidate], folder: Path, cause: str) -> tuple[Candidate, Built]:
+    for one in found:
+        if (built := remains.build(one, folder / DRAFT / "store")) is not None:
+            return one, built
     raise Corrupt("NotMended", "; ".join([cause, "no copy of the metadata is whole and current", *remains.faults]))
 
 

@@ -36,13 +36,13 @@ from metaraft.mending.diagnosis import (
     verify_small_mirrors,
 )
 from metaraft.mending.install import READY, finish
-from metaraft.mending.isolation import isolated
-from metaraft.mending.logs import Position
 from metaraft.mending.mend import Examined, mend, rewrite_database
-from metaraft.mending.rebuild import UNWRITABLE
+from metaraft.mending.remains import UNWRITABLE
 from metaraft.mirror.drive import HANG_S
 from metaraft.protocol.addresses import local_slots, remembered, with_members
 from metaraft.protocol.messages import Mended
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import Position
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_reason
 from metaraft.storage.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp

@@ -4,13 +4,12 @@ Each source has a database and the log entries that follow it. Either may be dam
 A member contributes its whole journal, because entries beyond its commit index may have been acknowledged.
 """
 
-import multiprocessing
 import os
-from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -18,12 +17,9 @@ import msgspec
 
 from cluster.disk import FULL, ReadingDisk
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
-from cluster.limits import MIB
-from cluster.process import end_with_parent
 from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_setup
-from metaraft.journal.records import HEADER_BYTES, Header, RecordKind, decode_header
-from metaraft.journal.segment_reader import SegmentReader
-from metaraft.journal.segments import Owner, read_owner, salvage
+from metaraft.journal.records import HEADER_BYTES, Header, decode_header
+from metaraft.journal.segments import Owner, read_owner, replay_all
 from metaraft.mirror.reader import Mirror
 from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
 from metaraft.protocol.envelope import Batch, Envelope
@@ -31,6 +27,9 @@ from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import Log, Position, SegmentFile, join
+from metaraft.rebuild.routes import furthest
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, errors, open_file
 from metaraft.rows.lookups import disks_of, state_of
 from metaraft.rows.schema import Space, space_key
@@ -61,15 +60,6 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
-class Position(NamedTuple):
-    """A log entry. Within a cluster, the log that ends at the highest position has all committed entries of the others
-    (Raft, 5.4.1). The highest revision would not do: a deposed leader may have many entries that were never committed.
-    """
-
-    term: int = 0
-    entry: int = 0
-
-
 class Changes(NamedTuple):
     """The `number` of changes, and the `names` of the first. `is_complete` is false if the log begins too late."""
 
@@ -95,6 +85,7 @@ class Source:
     disk_ids: frozenset[str] = frozenset()
     members: Membership = field(default_factory=lambda: NO_MEMBERS)
     damage: str = ""
+    log: Log = field(default_factory=lambda: Log("", ""))
 
     @property
     def database(self) -> Path:
@@ -110,60 +101,75 @@ class Source:
         return b""
 
     def entries(self, since: Position) -> Iterator[Entry]:
-        """The log up to its first damage, which is noted in `damage`. The first entry may lack its data. A member's log
-        can be very long, so its entries before `since` are left out."""
-        try:
-            if self.mirror is not None:
-                yield from _mirror_log(self.mirror, since)
-            elif self.kind == "member":
-                yield from self._journal(since)
-        except (TrilithError, OSError) as error:
-            self.damage = self.damage or str(error)
+        """The valid entries after a position. If a file has changed since `examine`, that is noted in `damage`."""
+        return self._noting_damage(self.log.entries(since))
 
-    def _journal(self, since: Position) -> Iterator[Entry]:
-        disk, folder = ReadingDisk(), self.path / "journal"
-        self.owner = read_owner(disk, folder)
-        if self.owner is None:
-            raise Corrupt("JournalRot", f"{folder} has no valid journal")
-        log, segments, damage = salvage(disk, folder, self.owner)
-        with closing(SegmentReader(disk, log, {one.header.sequence: one for one in segments})) as reader:
-            kept = range(log.first_index, log.next_index)
-            count = bisect_right(kept, since, key=lambda at: Position(log.term_at(at) or 0, at))
-            index = kept.start + max(0, count - 1)
-            while index < log.next_index:
-                yield from (entries := reader.read(index, log.next_index, MIB))
-                index += len(entries)
-        if damage is not None:
-            raise damage
+    def own_entries(self) -> Iterator[Entry]:
+        """The entries after the database. Unless the source is damaged, those after a hole were never synced."""
+        start = self.start or Position()
+        return (
+            self.entries(start) if self.damage else self._noting_damage(furthest(self.log.stretches, start).entries())
+        )
+
+    def drop_unreadable(self) -> bool:
+        """Forget the entries that cannot be read again, as on a failing drive. Returns whether there were any."""
+        before = self.log.stretches
+        self.log.stretches = [
+            one
+            for one in before
+            if sum(1 for _ in self._noting_damage(one.entries(one.first, one.last))) > one.last - one.first
+        ]
+        return len(self.log.stretches) < len(before)
+
+    def _noting_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+        try:
+            yield from entries
+        except (Corrupt, OSError) as error:
+            self.damage = self.damage or str(error)
 
     def changes_after(self, position: Position) -> Changes:
         """The commands of clients and operators that follow a position."""
-        number, names, first = 0, list[str](), self.end
+        number, names = 0, list[str]()
         for entry in self.entries(position):
-            first = min(first, here := Position(entry.term, entry.index))
-            if here > position and is_batch(entry.data):
+            if is_batch(entry.data):
                 found = [*filter(None, map(_name_of_change, _decode_batch(entry.data).envelopes))]
                 number, names = number + len(found), [*names, *found][:_NAMES_MAX]
-        return Changes(number, names, first <= position)
+        first = min((Position(one.term, one.first) for one in self.log.stretches), default=self.end)
+        return Changes(number, names, first <= position or join(self.log.stretches, position, self.end) is not None)
+
+
+class _DatabaseFacts(msgspec.Struct):
+    cluster_id: str
+    start: Position
+    revision: int
+    time_ms: int
+    disk_ids: frozenset[str]
+    members: Membership
 
 
 def examine(source: Source) -> Source:
     """Find out how far a source reaches. Reads its log, but only a few rows."""
-    if isinstance(found := isolated(_with_database, source), str):
+    if isinstance(found := attempt(partial(_read_database, source), _DatabaseFacts), str):
         source.damage = found
     else:
-        source = found
+        source = replace(source, end=found.start, **msgspec.structs.asdict(found))
+    source.log = Log(str(source.path), source.mirror.cluster_id if source.mirror else source.cluster_id)
+    try:
+        if source.mirror is not None:
+            _read_mirror(source, source.mirror)
+        elif source.kind == "member":
+            _read_journal(source)
+    except (TrilithError, OSError) as error:
+        source.damage = source.damage or str(error)
+    source.cluster_id = source.cluster_id or source.log.cluster_id
     batch = b""
-    for entry in source.entries(source.start or Position()):
-        if source.start is None or entry.index > source.start.entry:
-            source.end = Position(entry.term, entry.index)
-            batch = entry.data if is_batch(entry.data) else batch
-            if entry.data[:1] == CHANGE and source.members != NO_MEMBERS:
-                source.members = source.members.changed(decode_change(entry.data), entry.index)
+    for entry in source.own_entries():
+        source.end = max(source.end, Position(entry.term, entry.index))
+        batch = entry.data if is_batch(entry.data) else batch
+        if entry.data[:1] == CHANGE and source.members != NO_MEMBERS:
+            source.members = source.members.changed(decode_change(entry.data), entry.index)
     if batch:
         source.time_ms = _decode_batch(batch).state_time_ms
-    if writer := source.owner or source.mirror:
-        source.cluster_id = source.cluster_id or writer.cluster_id
     return source
 
 
@@ -171,11 +177,11 @@ def verify_member(source: Source) -> None:
     """Note as damage what keeps an examined member from starting or serving. Reads all its rows."""
     if (start := source.start) is None:
         return
-    if reason := isolated(_verify_database, source.database):
+    if reason := attempt(partial(_verify_database, source.database), str):
         source.start, source.damage = None, reason
     elif start.entry and not (source.path / MARKER_FILE).exists():
-        first = next(source.entries(start), None)
-        if first is None or first.index not in (start.entry, start.entry + 1):
+        has_start = any(one.first - 1 <= start.entry <= one.last for one in source.log.stretches)
+        if not has_start and source.log.last_index != start.entry:
             source.damage = source.damage or f"its journal does not continue its database at entry {start.entry}"
 
 
@@ -185,52 +191,55 @@ def copy_compact(database: Path, file: Path) -> None:
         env.copyfd(target.fileno(), compact=True)
 
 
-def _verify_database(database: Path) -> None:
+def _verify_database(database: Path) -> str:
     with open_snapshot(database) as txn:
         walk_rows(txn)
     copy_compact(database, Path(os.devnull))
+    return ""
 
 
-def _mirror_log(mirror: Mirror, since: Position) -> Iterator[Entry]:
-    try:
-        base = read_manifest(mirror.base)
-    except (TrilithError, OSError):
-        yield from _searched_log(mirror, since)
-        raise
-    yield Entry(base.index, base.term, b"")
-    yield from mirror.entries()
+def _read_journal(source: Source) -> None:
+    """Raises Corrupt (JournalRot) for damage that would stop the member, or that lies after its database."""
+    disk, folder = ReadingDisk(), source.path / "journal"
+    source.log.read_journal(folder)
+    source.owner = read_owner(disk, folder)
+    if source.owner is None:
+        raise Corrupt("JournalRot", f"{folder} has no valid journal")
+    last = replay_all(disk, folder, source.owner, skim=True).index.next_index - 1
+    if source.start is not None and (reached := furthest(source.log.stretches, source.start).end.entry) < last:
+        raise Corrupt("JournalRot", f"{folder} has an invalid record or a gap after entry {reached}")
 
 
-def _searched_log(mirror: Mirror, since: Position) -> Iterator[Entry]:
-    """The entries of a mirror whose base does not say where they begin. They are committed, so any term fits."""
-    with mirror.log_place()[0].open("rb") as file:
-        size = os.fstat(descriptor := file.fileno()).st_size
-        for offset in range(0, size, FOOTER_BYTES):
-            header = decode_header(os.pread(descriptor, HEADER_BYTES, offset))
-            if isinstance(header, Header) and header.cluster_id == mirror.cluster_id:
-                break
-        else:
-            return
-        yield Entry(header.first_index - 1, since.term, b"")
-        records = header.codec.walk(
-            lambda count, at: os.pread(descriptor, count, offset + at), HEADER_BYTES, size - offset
-        )
-        yield from (Entry(one.index, one.term, one.data) for one in records if one.kind == RecordKind.ENTRY)
+def _read_mirror(source: Source, mirror: Mirror) -> None:
+    """Raises as `Mirror.entries`."""
+    source.log.read(place := SegmentFile(*mirror.log_place()))
+    if not source.log.incarnation:  # the base does not say where the entries begin
+        with place.path.open("rb") as file:
+            for offset in range(0, os.fstat(file.fileno()).st_size, FOOTER_BYTES):
+                header = decode_header(os.pread(file.fileno(), HEADER_BYTES, offset))
+                if isinstance(header, Header) and header.cluster_id == mirror.cluster_id:
+                    source.log.read(SegmentFile(place.path, offset))
+                    break
+    base = read_manifest(mirror.base)
+    source.end = Position(base.term, base.index)
+    deque(mirror.entries(), maxlen=0)
 
 
-def _with_database(source: Source) -> Source:
+def _read_database(source: Source) -> _DatabaseFacts:
     if source.kind == "member":
         refuse_quarantined(source.path / "store")
     else:
         read_manifest(source.database)
     with open_snapshot(source.database) as txn:
         stored = read_stored(rows := LmdbReader(txn), source.database)
-        source.cluster_id, source.time_ms = stored.cluster_id, state_of(rows).state_time_ms
-        source.start = source.end = Position(stored.term, stored.index)
-        source.revision = _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision
-        source.disk_ids = frozenset(disk.disk_id.hex() for disk in disks_of(rows))
-        source.members = membership(rows) or NO_MEMBERS
-    return source
+        return _DatabaseFacts(
+            stored.cluster_id,
+            Position(stored.term, stored.index),
+            _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision,
+            state_of(rows).state_time_ms,
+            frozenset(disk.disk_id.hex() for disk in disks_of(rows)),
+            membership(rows) or NO_MEMBERS,
+        )
 
 
 def _name_of_change(envelope: msgspec.Raw) -> str:
@@ -245,26 +254,18 @@ def _name_of_change(envelope: msgspec.Raw) -> str:
     return f"{type(command).__name__} {'/'.join(path)}".rstrip()
 
 
-def isolated[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T | str:
-    """Call a function in a child process, because a damaged database can crash LMDB. Returns the reason if it fails.
-    Raises OSError for a full disk and Refused (NewerProgram), since another source would lose data for no reason."""
-    with ProcessPoolExecutor(1, multiprocessing.get_context("fork"), end_with_parent()) as child:
-        try:
-            return child.submit(_caught, function, arguments).result()
-        except BrokenExecutor:
-            return "its database is damaged, and crashed the process that read it"
-        except UnknownMeaning as error:
-            raise newer_program(error) from None
+def attempt[T](function: Callable[[], T], result: type[T]) -> T | str:
+    """As `isolated`, but returns the reason if the source is damaged. Raises OSError for a full disk, Unavailable and
+    Refused (NewerProgram), since another source would lose data for no reason."""
+    try:
+        return isolated(function, result)
+    except UnknownMeaning as error:
+        raise newer_program(error) from None
+    except (Corrupt, Refused, OSError) as error:
+        if isinstance(error, OSError) and error.errno in FULL:
+            raise
+        return str(error)
 
 
 def newer_program(error: UnknownMeaning) -> Refused:
     return Refused("NewerProgram", f"{error}; install the release that the cluster ran")
-
-
-def _caught[T](function: Callable[..., T], arguments: tuple[object, ...]) -> T | str:
-    try:
-        return function(*arguments)
-    except (TrilithError, OSError, AssertionError, *UNDECODABLE) as error:  # assertions: rows are missing
-        if isinstance(error, OSError) and error.errno in FULL:
-            raise
-        return str(error) or "rows are missing in its database"

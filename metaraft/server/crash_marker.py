@@ -24,7 +24,7 @@ from cluster.errors import Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import end_with_parent
+from cluster.process import FAULTS, end_with_parent
 from metaraft.storage.filesystem import unsafe_when_full
 from metaraft.storage.quarantine import is_quarantined, quarantine
 
@@ -34,8 +34,6 @@ BEFORE = "crashed.before"
 SOON_S = 3600.0
 """Two crashes within this time are no coincidence (chosen)."""
 
-FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
-"""Signals that a process gets for its own errors. Windows, where the command imports this module, lacks SIGBUS."""
 
 _NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
 _FATAL = "Fatal Python error:"

@@ -24,7 +24,8 @@ from cluster.local.restored import OldDisk
 from cluster.local.setup import Secrets, Setup, named_files, unpack_setup
 from cluster.text import plural
 from metaraft.raft.membership import RESIZE_LEVEL
-from metaraft.recovery.sources import Position, Source
+from metaraft.rebuild.logs import Position
+from metaraft.recovery.sources import Source
 
 _SHOWN_MAX = 10
 """Objects of each kind that the text names."""

@@ -12,7 +12,6 @@ import re
 import sys
 import tomllib
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -103,8 +102,7 @@ def _replace_forks() -> None:
     from api.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks
-    from metaraft.mending import isolation
-    from metaraft.recovery import sources
+    from metaraft.rebuild import isolation
 
     def in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
         try:
@@ -115,7 +113,6 @@ def _replace_forks() -> None:
     replace_everywhere(forks.prepare_forks, lambda: False)
     replace_everywhere(kept_ports.keep_ports, ignore)  # without an exec, the supervisor restarts the process
     replace(isolation, _in_fork=in_fork)
-    replace(sources, ProcessPoolExecutor=lambda *_: ThreadPoolExecutor(1))
 
 
 def _separate_variables() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 from cluster.limits import MIB, Limits
 from metaraft.check.bucket_snapshots import buckets_with
 from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.rebuild.logs import Position
 from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, below
-from metaraft.recovery.sources import Position
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import LmdbRows, open_environment, used_bytes
 from metaraft.rows.lookups import decode_name

@@ -7,7 +7,7 @@ that copy's gaps. Without such a log they are doubtful, unless the copy's set ha
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
-from itertools import islice, takewhile
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,7 +18,9 @@ from metaraft.backup.backup_file import Manifest, read_manifest
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.membership import is_batch
-from metaraft.recovery.rebuild import entries_after, no_metadata, seal_backup
+from metaraft.rebuild.logs import Position
+from metaraft.rebuild.routes import furthest
+from metaraft.recovery.newest import agreeing, entries_of, no_metadata, seal_backup
 from metaraft.recovery.salvage.draft import SCRATCH, Draft
 from metaraft.recovery.salvage.findings import Report, Surroundings
 from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, below
@@ -26,7 +28,7 @@ from metaraft.recovery.salvage.pages import PageFile
 from metaraft.recovery.salvage.repair import provide_state, repair
 from metaraft.recovery.salvage.replay import replay
 from metaraft.recovery.salvage.trees import Tree, any_rows, trees_of
-from metaraft.recovery.sources import Position, Source, newer_program
+from metaraft.recovery.sources import Source, newer_program
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, revision_of
 from metaraft.rows.lmdb import DATA_FILE, errors
 from metaraft.rows.lookups import state_of
@@ -83,6 +85,7 @@ def salvage(
 class _Merge:
     def __init__(self, logs: Sequence[Source], around: Surroundings, work: Path, stack: ExitStack) -> None:
         self._logs, self._around, self._work, self._stack = logs, around, work, stack
+        self._stretches = agreeing(logs, logs[0])
         self._files: list[PageFile] = []
         self._copies: list[_Copy] = []
         for source in logs:
@@ -125,20 +128,22 @@ class _Merge:
     def _first_rows(self) -> Draft:
         """The rows of a new cluster if a log begins there; otherwise nothing is known."""
         rows, level = self._draft("first", Position()), self._around.founding_level
-        if level and next(entries_after(self._logs, rows.position), None):
+        if level and furthest(self._stretches, rows.position).pieces:
             initialize(rows, level)
             return rows
         rows.gaps.add(ALL_ROWS)
         if not self._copies:
-            firsts = (Position(one.term, one.index) for log in self._logs for one in islice(log.entries(Position()), 1))
-            rows.position = next(firsts, Position())
+            starts = {one.first - 1 for one in self._stretches} - {one.last for one in self._stretches}
+            routes = (furthest(self._stretches, Position(0, index)) for index in sorted(starts))
+            best = max(routes, key=lambda one: one.end.entry - one.start.entry, default=None)
+            rows.position = best.start if best else self.end
             self._add_outdated(rows)
         return rows
 
     def _advance(self, rows: Draft, until: Position | None) -> None:
         if rows.position != until and (until is None or rows.first(*ALL_ROWS)):
             provide_state(rows, self._around)
-            entries = entries_after(self._logs, rows.position)
+            entries = entries_of(furthest(self._stretches, rows.position))
             replay(
                 rows, takewhile(lambda one: until is None or one.index <= until.entry, entries), self._repeated(rows)
             )
@@ -146,8 +151,8 @@ class _Merge:
     def _repeated(self, rows: Draft) -> set[bytes]:
         """The idempotency keys of the commands that a client may still repeat, if their results may be lost."""
         keys, now_ms = set[bytes](), state_of(rows).state_time_ms
-        for log in self._logs if rows.gaps.within(below(prefix(Kind.RESULTS))) else ():
-            for entry in takewhile(lambda one: one.index <= rows.position.entry, log.entries(Position())):
+        for source in self._logs if rows.gaps.within(below(prefix(Kind.RESULTS))) else ():
+            for entry in takewhile(lambda one: one.index <= rows.position.entry, source.entries(Position())):
                 envelopes = map(_decode_envelope, _decode_batch(entry.data).envelopes if is_batch(entry.data) else ())
                 keys.update(one.key for one in envelopes if one.not_after_ms >= now_ms)
         return keys

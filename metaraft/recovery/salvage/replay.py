@@ -19,11 +19,11 @@ from metaraft.protocol.originals import revision_in
 from metaraft.protocol.results import Failed, ObjectDone, Result
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
+from metaraft.rebuild.logs import Position
 from metaraft.recovery.salvage.draft import Draft
 from metaraft.recovery.salvage.footprints import Footprint, is_upkeep
 from metaraft.recovery.salvage.gaps import below, only
 from metaraft.recovery.salvage.rules import Loss, kinds_with
-from metaraft.recovery.sources import Position
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_space
 from metaraft.rows.schema import STATE_KEY, Kind, Space, prefix, space_key, version_key, versions_key

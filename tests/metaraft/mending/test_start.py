@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from cluster.errors import Corrupt, Refused, Unavailable
-from metaraft.mending import diagnosis, install, rebuild
-from metaraft.mending.isolation import isolated
-from metaraft.mending.logs import Position, Stretch, join
+from metaraft.mending import diagnosis, install, remains
 from metaraft.mending.start import RESTARTS_MAX, mended_files, request_mending
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.writer import read_notes
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import Position, Stretch, join
 from tests.metaraft.mending.histories import history_of, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
@@ -155,7 +155,7 @@ def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_
         raise OSError(errno.ENOSPC, "No space left on device")
 
     with history_of() as history:
-        monkeypatch.setattr(rebuild, "_copy_rows", fail)
+        monkeypatch.setattr(remains, "copy_rows", fail)
         assert started(shutil.copytree(history.root, tmp_path / "copy")) == ({history.hashes[history.index]}, None)
         newest_segment(history).unlink()
         with pytest.raises(Unavailable, match="has room"):

@@ -1,7 +1,7 @@
 """A long history with most kinds of rows, and what must hold for any salvage of it."""
 
 from contextlib import closing
-from dataclasses import dataclass
+from itertools import groupby
 from random import Random
 
 from msgspec.structs import replace
@@ -18,10 +18,12 @@ from metaraft.protocol.model import DeleteMarker, Which
 from metaraft.protocol.originals import Original
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
-from metaraft.recovery.rebuild import entries_after
+from metaraft.rebuild.logs import Log, Position, Stretch
+from metaraft.rebuild.routes import furthest
+from metaraft.recovery.newest import entries_of
 from metaraft.recovery.salvage.findings import Lost, Surroundings
 from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import Position, Source, copy_compact
+from metaraft.recovery.sources import Source, copy_compact, examine
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_version, disks_of, rows_below, state_of
@@ -37,18 +39,24 @@ DENY = '{"Statement":[{"Effect":"Deny","Action":"s3:DeleteObject","Resource":"*"
 SESSION = sign_outs.SignOut(b"o" * 16, b"s" * 16, 2**33)
 
 
-@dataclass
 class Copy(Source):
-    """A database in the file `path`, with a log in memory."""
-
-    log: tuple = ()
+    """A database in the file `path`."""
 
     @property
     def database(self):
         return self.path
 
-    def entries(self, since):
-        return (one for one in self.log if one.index >= since.entry)
+
+class InMemory(Stretch):
+    """Has its entries in place of a file."""
+
+    def entries(self, first, last):
+        return iter(self.file[first - self.first : last - self.first + 1])
+
+
+def log_with(entries):
+    terms = [[*some] for _, some in groupby(entries, lambda one: one.term)]
+    return Log("", "c", [InMemory("", one, None, [], one[0].term, one[0].index, one[-1].index, None) for one in terms])
 
 
 def in_memory(rows):
@@ -68,7 +76,7 @@ class History:
     def __init__(self, folder, release=3):
         unpack(f"cluster-{release}", folder)
         level = load(folder / FILE_NAME).founding_level
-        self.log = [*entries_after([Source("member", folder / "meta-1")], Position())]
+        self.log = [*entries_of(furthest(examine(Source("member", folder / "meta-1")).log.stretches, Position()))]
         Store.create(folder / "new", cluster_id="c", founding_level=level)
         self.random, self.versions = Random(1), []
         with closing(Store.open(folder / "new", cluster_id="c")) as self.store:

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from cluster.errors import Corrupt
+from metaraft.rebuild.logs import Position
 from metaraft.recovery.salvage import draft
 from metaraft.recovery.salvage.findings import Lost
 from metaraft.recovery.salvage.gaps import Gaps, below, only
@@ -14,14 +15,13 @@ from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.pages import BRANCH, PageFile
 from metaraft.recovery.salvage.repair import provide_state, repair
 from metaraft.recovery.salvage.rules import RULES
-from metaraft.recovery.sources import Position
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.schema import Kind, prefix
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.metadata import put
 from tests.metaraft.recovery.histories import BUCKET, log_of
-from tests.metaraft.recovery.salvaged import Copy, History, check, each, in_memory
+from tests.metaraft.recovery.salvaged import Copy, History, check, each, in_memory, log_with
 
 PAGE = 4096
 
@@ -35,7 +35,8 @@ def salvaged(history, folder, log_from, **copies):
     log, sources, findings = history.log[log_from - 1 :], [], []
     for kind, data in copies.items():
         (folder / kind).write_bytes(data)
-        sources.append(Copy(kind, folder / kind, cluster_id="c", end=Position(log[-1].term, log[-1].index), log=log))
+        end = Position(log[-1].term, log[-1].index)
+        sources.append(Copy(kind, folder / kind, cluster_id="c", end=end, log=log_with(log)))
     index = salvage(sources, b"", folder / "result", history.around, findings.append).index
     with open_snapshot(folder / "result") as txn:
         return in_memory(LmdbReader(txn)), findings, index
@@ -154,7 +155,7 @@ def test_a_file_without_any_row_gives_no_empty_cluster(history, tmp_path):
 
 def test_one_damaged_object_costs_that_object_and_memory_does_not_grow(history, tmp_path, monkeypatch):
     monkeypatch.setattr(draft, "_TRANSACTION_BYTES", 100 * PAGE)
-    monkeypatch.setattr("metaraft.recovery.rebuild.MIB", PAGE)
+    monkeypatch.setattr("metaraft.recovery.newest.MIB", PAGE)
     peaks = []
     for count in (300, 2000):
         Store.create(folder := tmp_path / str(count), cluster_id="c", founding_level=4)

@@ -14,13 +14,16 @@ from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import KIB
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, Read, Record, RecordKind, decode_header
+from metaraft.journal.segments import segment_path, sequences
 from metaraft.raft.log import Entry
 
 _BLOCK_BYTES = 4 * KIB
+_MARKED_ENTRIES = 1024
 
 
 class Position(NamedTuple):
-    """A log entry. The log that ends at the highest position has all committed entries of the others (Raft, 5.4.1)."""
+    """A log entry. The log that ends at the highest position has all committed entries of the others (Raft, 5.4.1).
+    The highest revision would not do: a deposed leader may have many entries that were never committed."""
 
     term: int = 0
     entry: int = 0
@@ -35,13 +38,13 @@ class SegmentFile(NamedTuple):
 
 @dataclass(slots=True)
 class Stretch:
-    """The valid entries `first` to `last` of one term, from `position` of a segment on. `source` names the log for the
-    operator. `previous` is the term of the entry before them, if the log shows it."""
+    """The valid entries `first` to `last` of one term in one segment. `positions` has the place of every 1,024th entry.
+    `source` names the log for the operator. `previous` is the term of the entry before them, if the log shows it."""
 
     source: str
     file: SegmentFile
     header: Header
-    position: int
+    positions: list[int]
     term: int
     first: int
     last: int
@@ -57,7 +60,7 @@ class Stretch:
     def entries(self, first: int, last: int) -> Iterator[Entry]:
         """Raises Corrupt (JournalRot) if the file has changed; OSError."""
         with _reading(self.file) as (read, size):
-            for record in self.header.codec.walk(read, self.position, size):
+            for record in self.header.codec.walk(read, self.positions[(first - self.first) // _MARKED_ENTRIES], size):
                 if record.kind == RecordKind.ENTRY and record.index >= first:
                     yield Entry(record.index, record.term, record.data)
                     if record.index == last:
@@ -76,22 +79,30 @@ class Piece(NamedTuple):
 @dataclass(slots=True)
 class Log:
     """What is valid in one journal or mirror. `term` is the highest that it names. It once had the entry `last_index`.
-    `has_end`: nothing shows that it had more."""
+    `has_end`: nothing shows that it had more. Without a `cluster_id`, the first valid header gives it."""
 
     source: str
+    cluster_id: str
     stretches: list[Stretch] = field(default_factory=list)
     incarnation: str = ""
     term: int = 0
     last_index: int = 0
     has_end: bool = False
 
-    def read(self, file: SegmentFile, cluster_id: str) -> None:
-        """Add the next segment."""
+    def read_journal(self, folder: Path) -> None:
+        """Raises OSError."""
+        with suppress(FileNotFoundError):
+            for sequence in sequences(Disk(), folder):
+                self.read(SegmentFile(segment_path(folder, sequence)))
+
+    def read(self, file: SegmentFile) -> None:
+        """Add the next segment. Raises OSError."""
         self.has_end = False
         with suppress(FileNotFoundError), _reading(file) as (read, size):
             header = decode_header(read(HEADER_BYTES, 0))
-            if isinstance(header, Header) and header.cluster_id == cluster_id:
-                self.incarnation, self.last_index = header.incarnation, header.first_index - 1
+            if isinstance(header, Header) and self.cluster_id in ("", header.cluster_id):
+                self.cluster_id, self.incarnation = header.cluster_id, header.incarnation
+                self.last_index = header.first_index - 1
                 self._read_records(file, header, read, size)
 
     def _read_records(self, file: SegmentFile, header: Header, read: Read, size: int) -> None:
@@ -103,10 +114,10 @@ class Log:
             end, self.term = record.end, max(self.term, record.term)
             if record.kind == RecordKind.ENTRY:
                 if stretch is None or stretch.end != (record.term, record.index - 1):
-                    stretch = Stretch(
-                        self.source, file, header, record.position, record.term, record.index, 0, previous
-                    )
+                    stretch = Stretch(self.source, file, header, [], record.term, record.index, 0, previous)
                     self.stretches.append(stretch)
+                if (record.index - stretch.first) % _MARKED_ENTRIES == 0:
+                    stretch.positions.append(record.position)
                 stretch.last = self.last_index = record.index
                 previous, has_end = record.term, True
             elif record.kind == RecordKind.RESET:
@@ -124,6 +135,14 @@ class Log:
         for one in self.stretches:
             one.last = min(one.last, index - 1)
         return next((one.term for one in self.stretches[-1:] if (one.file, one.last) == (file, index - 1)), None)
+
+    def entries(self, since: Position) -> Iterator[Entry]:
+        """All valid entries after a position, with any holes between them. Raises as `Stretch.entries`."""
+        for one in self.stretches:
+            if one.end > since:
+                yield from one.entries(
+                    max(one.first, since.entry + 1) if one.term == since.term else one.first, one.last
+                )
 
     def contradicts(self, other: "Log") -> bool:
         """Whether it has other content for the last entries of another log. A member that was set back, and has gone on

@@ -11,8 +11,7 @@ from typing import NoReturn
 import msgspec
 
 from cluster.errors import Corrupt, Refused, Unavailable
-from cluster.process import end_with_parent
-from metaraft.server.crash_marker import FAULTS
+from cluster.process import FAULTS, end_with_parent
 from metaraft.state.machine import UnknownMeaning
 
 

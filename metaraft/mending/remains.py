@@ -1,41 +1,31 @@
-"""Makes a database of the newest state that the files of a host reach together. Blocking, and changes no source.
-
-The rows of one database are written into a new file, so that no damaged page survives, and are verified against their
-set hash. They then get the entries that follow. Apply is a pure function, so the rows are those that the cluster had.
-"""
+"""The databases and logs that the members of a host have left, and the states that they reach. Blocking."""
 
 import errno
 import shutil
-from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from cluster.config import ChunkdConfig, Config
-from cluster.disk import FULL, Disk
+from cluster.disk import FULL
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
-from metaraft.journal.segments import segment_path, sequences
 from metaraft.mending.diagnosis import NO_DAMAGE, mirrors_on
-from metaraft.mending.isolation import isolated
-from metaraft.mending.logs import Log, Piece, Position, SegmentFile, Stretch, join
 from metaraft.mirror.drive import HANG_S, reason_of
 from metaraft.mirror.reader import Mirror
 from metaraft.raft.membership import Membership
-from metaraft.rows.lmdb import checked_rows, errors, open_environment
-from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.logs import Log, Position, SegmentFile, Stretch
+from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
 
 UNWRITABLE = (*FULL, errno.EROFS)
-
-_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # in one transaction (chosen)
 
 
 class Database(NamedTuple):
@@ -47,16 +37,16 @@ class Database(NamedTuple):
     is_mirror: bool = False
 
 
-class Route(NamedTuple):
-    """A database, and the entries that lead from it to `end`."""
+class Candidate(NamedTuple):
+    """A database, and the entries that lead furthest from it."""
 
     database: Database
-    pieces: list[Piece]
-    end: Position
+    route: Route
 
     @property
     def sources(self) -> tuple[str, ...]:
-        return (*filter(None, dict.fromkeys([self.database.source, *(one.stretch.source for one in self.pieces)])),)
+        logs = (one.stretch.source for one in self.route.pieces)
+        return (*filter(None, dict.fromkeys([self.database.source, *logs])),)
 
 
 class Built(msgspec.Struct, frozen=True):
@@ -89,10 +79,8 @@ class Remains:
 
     def add_journal(self, slot: int, folder: Path, source: str) -> None:
         """Raises OSError."""
-        log = self.journals[slot] = Log(source)
-        with suppress(FileNotFoundError):
-            for sequence in sequences(Disk(), folder):
-                log.read(SegmentFile(segment_path(folder, sequence)), self.config.cluster_id)
+        log = self.journals[slot] = Log(source, self.config.cluster_id)
+        log.read_journal(folder)
 
     def add_mirrors(self) -> None:
         """Add the mirrors on the drives that respond. Call it after `add_journal`."""
@@ -106,9 +94,9 @@ class Remains:
         return len(mirrors_on(self.config, disk))
 
     def _add_mirror(self, mirror: Mirror) -> None:
-        log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}")
+        log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
         try:
-            log.read(SegmentFile(*mirror.log_place()), mirror.cluster_id)
+            log.read(SegmentFile(*mirror.log_place()))
             if any(map(log.contradicts, self.journals.values())):
                 raise Corrupt("MirrorDamaged", "it has another history than the journal")
             self.mirrors.append(log)
@@ -119,51 +107,33 @@ class Remains:
         except (TrilithError, OSError) as error:
             self.faults.append(f"{log.source}: {reason_of(error)}")
 
-    def routes(self) -> Iterator[Route]:
-        """For each database the route that leads furthest; the best first."""
-        stretches, unused = self.stretches, sorted(self.databases, key=lambda one: one.start, reverse=True)
-        for end in sorted({one.end for one in stretches} | {one.start for one in unused}, reverse=True):
-            for database in [*unused]:
-                if (pieces := join(stretches, database.start, end)) is not None:
-                    unused.remove(database)
-                    yield Route(database, pieces, end)
+    def candidates(self) -> list[Candidate]:
+        """One for each database; the best first."""
+        found = (Candidate(one, furthest(self.stretches, one.start)) for one in self.databases)
+        return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
-    def build(self, route: Route, store: Path) -> Built | None:
-        """Create a database in a new folder, durably. None if the route proves damaged. Raises OSError if the drive
+    def build(self, candidate: Candidate, store: Path) -> Built | None:
+        """Create a database in a new folder, durably. None if the candidate proves damaged. Raises OSError if the drive
         takes no database; Unavailable, UnknownMeaning."""
         shutil.rmtree(store, ignore_errors=True)
         try:
-            return isolated(partial(_build, self.config, route, store), Built)
+            return isolated(partial(_build, self.config, candidate, store), Built)
         except (Corrupt, Refused, OSError) as error:
             if isinstance(error, OSError) and error.errno in (*UNWRITABLE, *NO_DAMAGE):
                 raise
-            self.faults.append(f"{route.database.source or 'the log'}: {reason_of(error)}")
+            self.faults.append(f"{candidate.database.source or 'the log'}: {reason_of(error)}")
             return None
 
 
-def _build(config: Config, route: Route, folder: Path) -> Built:
+def _build(config: Config, candidate: Candidate, folder: Path) -> Built:
     cluster_id, limits, members = config.cluster_id, config.limits, initial_membership(config)
-    if route.database.file is None:
+    if candidate.database.file is None:
         level = config.founding_level
         Store.create(folder, cluster_id=cluster_id, limits=limits, initial_membership=members, founding_level=level)
     else:
-        _copy_rows(route.database.file, folder, limits.map_bytes)
+        copy_rows(candidate.database.file, folder, limits.map_bytes)
     with closing(Store.open(folder, cluster_id=cluster_id, limits=limits, initial_membership=members)) as store:
         store.verify_rows()
-        _apply(store, route.pieces)
+        apply_all(store, candidate.route.entries())
         store.sync()
         return Built(store.membership, store.state_time_ms)
-
-
-def _copy_rows(file: Path, folder: Path, map_bytes: int) -> None:
-    folder.mkdir(mode=0o700)
-    with open_snapshot(file) as source, closing(open_environment(folder, map_bytes, create=True)) as target:
-        for rows in batched((row[:2] for row in checked_rows(source)), _ROWS_AT_ONCE, strict=False):
-            with errors(folder), target.begin(write=True) as txn:
-                txn.cursor().putmulti(rows, append=True)
-
-
-def _apply(store: Store, pieces: Sequence[Piece]) -> None:
-    entries = (entry for stretch, first, last in pieces for entry in stretch.entries(first, last))
-    for batch in batched(entries, _ENTRIES_AT_ONCE, strict=False):
-        store.apply(batch)

@@ -3,15 +3,18 @@
 import os
 import signal
 from pathlib import Path
+from random import Random
 
 import pytest
 from msgspec.structs import replace
 
 from cluster.errors import Corrupt
 from metaraft.backup.backup_file import read_setup, verify
+from metaraft.mending.remains import Database, Remains
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.recovery.rebuild import rebuild
-from metaraft.recovery.sources import Position, Source, examine, isolated
+from metaraft.rebuild.logs import Position
+from metaraft.recovery.newest import rebuild
+from metaraft.recovery.sources import Source, attempt, examine
 from metaraft.storage.quarantine import quarantine
 from tests.metaraft.cluster import SMALL, cluster_folder
 from tests.metaraft.metadata import put
@@ -79,6 +82,37 @@ def test_a_damaged_journal_counts_up_to_the_damage_which_is_reported(config):
     assert "invalid record" in source.damage
 
 
+@pytest.mark.sample(every=10)
+@pytest.mark.parametrize("seed", range(60))
+def test_recovery_uses_each_valid_entry_and_keeps_what_mending_keeps(config, seed):
+    draw, lost = Random(seed), []
+    applied = [draw.randrange(1, len(LOG)) for _ in config.member]
+    folders = [write_member(config, slot, LOG, count)[0] for slot, count in enumerate(applied, 1)]
+    remains = Remains(config)
+    for slot, folder in enumerate(folders):
+        lost.append(draw.sample(range(20), 10))
+        for number in lost[-1]:
+            spoil(folder.glob("journal/*.segment"), b"<%d>" % number * 2)
+        remains.add_journal(slot, folder / "journal", "")
+        if slot and draw.random() < 0.5:
+            os.truncate(folder / "store/data.mdb", 8192)
+        else:
+            remains.databases.append(Database("", Position(1, applied[slot])))
+    start = max(one.start.entry for one in remains.databases)
+    holes = [number + 3 for number in range(20) if all(number in one for one in lost) and number + 3 > start]
+    assert (
+        rebuilt(config, *folders)[0].index == min([*holes, len(LOG) + 1]) - 1 >= remains.candidates()[0].route.end.entry
+    )
+
+
+@pytest.mark.parametrize("entry", [b"<12><12>", b"<19><19>"])
+def test_a_journal_that_fails_at_its_second_read_costs_no_database_and_no_entry(config, entry):
+    failing, whole = (examine(Source("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2))
+    spoil(failing.path.glob("journal/*.segment"), entry)
+    assert rebuild([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
+    assert (bool(failing.damage), failing.start, whole.damage) == (True, whole.start, "")
+
+
 def test_upkeep_is_no_change(config):
     log = log_of(BUCKET, put("a"), AcquireLease("steward-1", 0))
     source = examine(Source("member", write_member(config, 1, log)[0]))
@@ -89,4 +123,4 @@ def test_upkeep_is_no_change(config):
 
 
 def test_a_crash_while_a_database_is_read_is_damage():
-    assert "crashed" in isolated(signal.raise_signal, signal.SIGKILL)
+    assert "SIGSEGV" in attempt(lambda: signal.raise_signal(signal.SIGSEGV), str)

@@ -1,0 +1,96 @@
+"""Makes a backup file of the newest state that the sources of one cluster reach together. Blocking.
+
+The journal of a member whose database is damaged can still extend a mirror or a backup, and any log can fill the holes
+of another.
+"""
+
+import os
+import shutil
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from blake3 import blake3
+
+from cluster.errors import Corrupt
+from cluster.limits import MIB, Limits
+from metaraft.backup.backup_file import Manifest, encode_setup, finish
+from metaraft.raft.log import Entry
+from metaraft.raft.membership import CHANGE
+from metaraft.rebuild.logs import Position, Stretch
+from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
+from metaraft.recovery.sources import Source, attempt
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.snapshot.snapshot_file import SnapshotInfo
+from metaraft.storage.database import Store
+from trilith import __version__
+
+
+def rebuild(sources: Sequence[Source], setup: bytes, file: Path) -> Manifest:
+    """Write and verify the file. A source whose database proves unusable gets the reason as its `damage`. Raises
+    Corrupt (NoMetadata), and as `attempt`."""
+    work = file.with_name(f"{file.name}.store")
+    routes = [(one, furthest(agreeing(sources, one), one.start)) for one in sources if one.start is not None]
+    for source, route in sorted(routes, key=lambda pair: (pair[1].end, pair[0].end, pair[1].start), reverse=True):
+        shutil.rmtree(work, ignore_errors=True)
+        if isinstance(found := attempt(partial(_replay, source, route, setup, work), Manifest), str):
+            if _drop_unreadable(sources):  # the database may be whole
+                return rebuild(sources, setup, file)
+            source.start, source.damage = None, found.replace(str(work), "of this source")
+            continue
+        (work / DATA_FILE).replace(file)
+        shutil.rmtree(work)
+        return found
+    raise no_metadata(sources)
+
+
+def no_metadata(sources: Iterable[Source]) -> Corrupt:
+    reasons = "; ".join(f"{one.path}: {one.damage}" for one in sources)
+    return Corrupt("NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or give --backup")
+
+
+def agreeing(sources: Sequence[Source], preferred: Source) -> list[Stretch]:
+    """The entries of one history: those of the `preferred` source, and then of the newest ones that fit."""
+    logs = [preferred.log]
+    try:
+        for one in sorted(sources, key=lambda one: one.end, reverse=True):
+            if one is not preferred and not any(map(one.log.contradicts, logs)):
+                logs.append(one.log)
+    except (Corrupt, OSError):
+        if not _drop_unreadable(sources):
+            raise
+        return agreeing(sources, preferred)
+    return [stretch for log in logs for stretch in log.stretches]
+
+
+def entries_of(route: Route) -> Iterator[Entry]:
+    """Changes of the membership lose their data, because the new cluster has its own members."""
+    return (Entry(one.index, one.term, b"") if one.data[:1] == CHANGE else one for one in route.entries())
+
+
+def seal_backup(file: Path, size: int, cluster_id: str, reached: Position, set_hash: str, setup: bytes) -> Manifest:
+    """Turn the closed database in the first `size` bytes of a file into a backup file. Raises as `finish`."""
+    os.truncate(file, size)
+    hasher = blake3()
+    with file.open("a+b") as target:
+        target.write(encode_setup(setup))
+        target.seek(0)
+        while piece := target.read(MIB):
+            hasher.update(piece)
+    snapshot = SnapshotInfo(cluster_id, reached.entry, reached.term, set_hash, file.stat().st_size, hasher.hexdigest())
+    return finish(file, snapshot, __version__)
+
+
+def _drop_unreadable(sources: Sequence[Source]) -> int:
+    return sum(one.drop_unreadable() for one in sources)
+
+
+def _replay(source: Source, route: Route, setup: bytes, work: Path) -> Manifest:
+    limits = Limits(map_bytes=max(Limits().map_bytes, 2 * source.database.stat().st_size))
+    copy_rows(source.database, work, limits.map_bytes)
+    with closing(Store.open(work, cluster_id=source.cluster_id, limits=limits)) as store:
+        apply_all(store, entries_of(route))
+        facts = store.facts()
+    reached = route.end if route.pieces else route.start
+    return seal_backup(work / DATA_FILE, facts.used_bytes, source.cluster_id, reached, facts.set_hash, setup)
