@@ -236,7 +236,7 @@ def run_on_folders(folders: FolderSet, shape: dict[str, Any], steps: Sequence[fo
             (folders.base / RUN_NAME / PID_FILE).touch()  # its time tells when the processes have read their settings
     finally:
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
-            folders.refresh()
+            folders.refresh(marks=True)
         with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
             _stop_requested_work(folders.base)
     say("stopped")

@@ -193,6 +193,11 @@ class Folder:
         if keeps_copy and look.copy != copy:
             write_copy(self.path, copy)
 
+    def settle(self, copy: Copy) -> None:
+        """Write a copy that has the files of the last `store`."""
+        _require_same(self.path, self._look.identity)
+        write_copy(self.path, copy)
+
     def publish(self, endpoints: Endpoints | None) -> None:
         """Show scripts the pid and the endpoints of a host that runs from a work folder, as far as there is space."""
         if self._published != (endpoints,):

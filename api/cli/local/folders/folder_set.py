@@ -1,6 +1,7 @@
 """All folders on which a host runs, and the one state of its small files. All methods block.
 
 * No folder is the first. The newest copy counts, together with the changes of the plain files in any folder.
+* The folder of a fork is neither used nor changed. No cluster key is dropped unless this history has removed it.
 * The processes run from `base`. That is the given folder if there is only one and it can have sockets, and otherwise a
   work folder.
 * `trilith up` has one folder, keeps no copies unless the folder has them, and takes its disks from `cluster.toml`.
@@ -17,6 +18,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from api.cli.local.folders import forks
 from api.cli.local.folders.folder import Folder
 from api.cli.local.folders.own_files import (
     CLUSTER_KEY,
@@ -27,10 +29,11 @@ from api.cli.local.folders.own_files import (
     drops_all_keys,
     is_damaged,
     is_superseded,
+    keys_in,
     put_file,
     read_files,
 )
-from api.cli.local.folders.places import Placement, Server, place
+from api.cli.local.folders.places import Contents, Placement, Server, place
 from api.cli.local.folders.work import set_keys, set_link, work_folder
 from cluster.config import FILE_NAME, MISSING, Config, load
 from cluster.disk import is_read_only
@@ -48,6 +51,8 @@ HANG_S = 5.0
 
 PATIENCE_S = 60.0
 """How long a start waits for folders that it cannot do without: drives may have to spin up (chosen)."""
+
+_FORK = "a copy of this server that has run on its own"
 
 _SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")  # `cluster.local.create.socket_folder`
 
@@ -97,7 +102,7 @@ class FolderSet(ExitStack):
             self.enter_context(announced(self.base / RUN_NAME))
         else:
             self.use_work_folder()
-        self.refresh()
+        self.refresh(marks=True)
 
     def can_run_in_place(self) -> bool:
         """Whether the only folder takes its mended files, the sockets and the pid files."""
@@ -117,9 +122,10 @@ class FolderSet(ExitStack):
         self._fill_work_folder()
         self._link()
 
-    def refresh(self, *, trusts_base: bool = False) -> str:
+    def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
         """Look at all folders, follow the changes of files and drives, and store the result in each folder. Returns why
-        no drive has it, or nothing. With `trusts_base`, the changes in `base` are known to be no damage."""
+        no drive has it, or nothing. With `trusts_base`, the changes in `base` are known to be no damage. A start and
+        a stop set `marks`, so that the folders differ from those of any copy."""
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
         busy = {one for one in self.folders if one.hangs}
@@ -135,7 +141,10 @@ class FolderSet(ExitStack):
             with suppress(Unavailable):  # a command changes the file, and this is repeated after it
                 edit_config(str(self.base), self._relocate)
                 self._take_base()
+        if marks and len(self.folders) > 1:
+            self._copy = forks.successor(self._copy)
         self._write(self._store)
+        self._settle(busy)
         self._link()
         problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
         return "" if any(not one.problem for one in self.own) else "; ".join(problems)
@@ -149,6 +158,13 @@ class FolderSet(ExitStack):
                 found.append(self.problem_of(one))
             elif one.look.cluster_id not in ("", self._config.cluster_id):
                 found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
+            elif self._is_fork(one):
+                text = (
+                    f"the folder {one.path} has another history than the other folders, and is not used. If it is from "
+                    f"{_FORK}, move its content away, and it is filled anew. If the others were set back, keep it: it "
+                    "has the later changes"
+                )
+                found.append(("degraded", text, ()))
             elif one not in self.own and disks:
                 text = (
                     f"the folder {one.path} is empty, and looks like a mount point without its drive. Mount the drive"
@@ -217,14 +233,21 @@ class FolderSet(ExitStack):
                 load(one.path / FILE_NAME)  # names the cause
         if not looks:
             raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery()}")
-        self._copy = max((look.copy or Copy(files=look.files) for look in looks), key=lambda copy: copy.generation)
+        if (chosen := forks.choose(looks)) is None:
+            uses = ", ".join(f"{one.path} at {_time_of(one.look.copy)}" for one in self.folders if one.look.copy)
+            raise Refused(
+                "BadFolder",
+                f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
+                "Nothing was changed. Move the content of the copy's folders away, and start again",
+            )
+        self._copy = chosen
         self.keeps_copies |= any(look.copy for look in looks)
 
     def _refuse_placement(self) -> None:
         if not self.is_server:
             return
         config, first = self._config, dict[str, Path]()
-        contents = {one.path: one.contents(config) for one in self.folders}
+        contents = {one.path: self._contents(one) for one in self.folders}
         for path, found in contents.items():
             for name in found.nodes:
                 if first.setdefault(name, path) != path:
@@ -234,6 +257,7 @@ class FolderSet(ExitStack):
         lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
         if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
+            problems += "".join(f"; {one.path} has another history" for one in self.folders if self._is_fork(one))
             raise Refused(
                 "NoMetadata",
                 f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, and give all "
@@ -261,13 +285,27 @@ class FolderSet(ExitStack):
         return config
 
     def _of_cluster(self) -> list[Folder]:
-        return [one for one in self.folders if one.look.cluster_id == self._config.cluster_id]
+        return [
+            one for one in self.folders if one.look.cluster_id == self._config.cluster_id and not self._is_fork(one)
+        ]
+
+    def _is_fork(self, one: Folder) -> bool:
+        """A recovery gives a folder of the old cluster a new use, whatever its copy says."""
+        copy, config = one.look.copy, one.look.config
+        if copy is None or config is None or config.cluster_id != self._config.cluster_id:
+            return False
+        return not forks.knows(self._copy, copy)
+
+    def _contents(self, one: Folder) -> Contents:
+        return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self._config)
 
     def _take_changes(self, one: Folder, *, is_start: bool) -> None:
         """Take the files that somebody has changed in a folder, unless they have also changed elsewhere."""
         look = one.look
         if one.known is None:
             one.known = dict(look.copy.files if look.copy else look.files)
+            if look.copy is None or look.copy.generation not in (*self._copy.history, self._copy.generation):
+                self._keep_unknown_keys(one.known.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
         self._mistaken.discard(one)
         for name in sorted({*one.known, *look.files}):
             before, found, file = one.known.get(name), look.files.get(name), one.path / name
@@ -293,6 +331,12 @@ class FolderSet(ExitStack):
                 self._change({name: found})
             one.known = _changed(one.known, {name: found})
 
+    def _keep_unknown_keys(self, found: bytes, file: Path) -> None:
+        kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
+        if keys_in(found).difference(*map(keys_in, kept)):
+            self._change({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
+            self._note(f"{file} had a key that the other folders lack; that file stays as {CLUSTER_KEY}.replaced-*")
+
     def _take_base(self) -> None:
         """Only Trilith writes to a work folder, so its changes are no damage."""
         before = self._in_work if is_work_folder(self.base) else self._copy.files
@@ -312,7 +356,18 @@ class FolderSet(ExitStack):
         if self._placement.places:
             new = replace(new, places=self._placement.places)
         if new != self._copy or not new.generation:
-            self._copy = replace(new, generation=max(time.time_ns(), new.generation + 1))
+            self._copy = forks.successor(new)
+
+    def _settle(self, busy: set[Folder]) -> None:
+        """Record that the folders have stored the present generation. The `busy` ones were writing another."""
+        if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
+            stored = [one for one in self.own if not one.problem and one not in busy]
+            nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
+            members = {node.name for node in self._config.member} & self._placement.places.keys()
+            if 2 * len(members & nodes) > len(members):
+                self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
+                for access in [one.writing.start(partial(one.settle, self._copy)) for one in stored]:
+                    access.wait(HANG_S)
 
     def _store(self, one: Folder) -> None:
         one.store(self._copy, keeps_copy=self.keeps_copies, spared=self._spared(one))
@@ -334,11 +389,12 @@ class FolderSet(ExitStack):
         if self.is_server:
             config = self._config
             nodes: list[Server] = [*config.chunkd, *config.member]
-            found = place(nodes, self._copy.places, {str(one.path): one.contents(config) for one in self.folders})
+            found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
             # The folder of `trilith up --disk` may have only the configuration.
             plain = {str(one.path) for one in self._of_cluster() if one.look.config and not one.look.disks}
             plain &= {*found.spare}
-            self._placement = found._replace(own=found.own | plain, spare=[*sorted({*found.spare} - plain)])
+            spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
+            self._placement = found._replace(own=found.own | plain, spare=sorted(spare))
         self._change({})
 
     def _relocate(self, document: Document) -> None:
@@ -380,6 +436,10 @@ class FolderSet(ExitStack):
 
 def _changed(files: Files, changes: dict[str, bytes | None]) -> Files:
     return {name: content for name, content in (files | changes).items() if content is not None}
+
+
+def _time_of(copy: Copy) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(copy.generation / 1e9))
 
 
 def _raise_refusals(errors: Iterable[Exception | None]) -> None:

@@ -37,11 +37,15 @@ _CHECKSUM_BYTES = 32
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """The content of `cluster.copy`. The highest `generation` is the newest. `places` is keyed by node."""
+    """The content of `cluster.copy`. `places` is keyed by node. The `generation` is higher than those in its `history`.
+    The folders of the nodes `witnesses` have stored the generation `settled` (`api.cli.local.folders.forks`)."""
 
     generation: int = 0
     files: Files = {}
     places: dict[str, Place] = {}
+    history: tuple[int, ...] = ()
+    settled: int = 0
+    witnesses: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Copy({self.generation}, [hidden])"
@@ -149,10 +153,15 @@ def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
 
 def drops_all_keys(before: bytes, found: bytes) -> bool:
     """Whether a changed `cluster.key` has none of the former keys. Pure."""
+    old, new = keys_in(before), keys_in(found)
+    return bool(old and new) and old.isdisjoint(new)
+
+
+def keys_in(content: bytes) -> set[bytes]:
+    """The keys in a `cluster.key`; none if it is not valid. Pure."""
     with suppress(ValueError):
-        old, new = (set(ClusterKeys.decode(decode_text(one)).all) for one in (before, found))
-        return old.isdisjoint(new)
-    return False
+        return set(ClusterKeys.decode(decode_text(content)).all)
+    return set()
 
 
 def _is_needed(name: str) -> bool:

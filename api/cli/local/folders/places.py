@@ -38,12 +38,12 @@ class Place(msgspec.Struct, frozen=True):
 
 class Contents(NamedTuple):
     """A given folder. `nodes` has the inner path of each node in it. It has no `mount` if it cannot be read. It
-    `is_empty` if it has no files of other programs."""
+    `is_empty` if it has no files of other programs. No node may use it while it `is_closed`."""
 
     nodes: Mapping[str, str] = {}
     mount: Mount | None = None
     is_empty: bool = True
-    hangs: bool = False
+    is_closed: bool = False
 
 
 class Placement(NamedTuple):
@@ -86,7 +86,7 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping
     directories = {}
     for node in (node for node in nodes if node.name in places):
         one = places[node.name]
-        if (node.name in lost and lost[node.name].folder not in successors) or given[one.folder].hangs:
+        if (node.name in lost and lost[node.name].folder not in successors) or given[one.folder].is_closed:
             wanted = f"{MISSING}/{node.name}"
         else:
             wanted = one.inner if len(given) == 1 and node.directory == one.inner else str(Path(one.folder, one.inner))

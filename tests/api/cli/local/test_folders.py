@@ -10,8 +10,10 @@ from contextlib import contextmanager
 import pytest
 
 from api.cli.local.folders import folder as folder_module
+from api.cli.local.folders.folder import Look
 from api.cli.local.folders.folder_set import FolderSet
-from api.cli.local.folders.own_files import is_damaged, read_files
+from api.cli.local.folders.forks import choose, knows, successor
+from api.cli.local.folders.own_files import Copy, is_damaged, read_files
 from api.cli.local.folders.places import Contents, Mount, Place, place
 from api.cli.local.up import stop_cluster
 from cluster.config import FILE_NAME, ChunkdConfig, MemberConfig, load
@@ -23,6 +25,7 @@ from cluster.local.hosts import note_location, refuse_copy
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import take_lock
 from cluster.process import read_pid, write_pid
+from cluster.sealing import ClusterKeys
 from cluster.work_folder import COPY_FILE, live_folder
 
 DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
@@ -43,7 +46,7 @@ FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("ch
         ({"/d2": Contents(mount=BELOW)}, {}, set()),
         ({"/d2": Contents(mount=Mount(2, is_point=True))}, {}, set()),  # an empty mount point, bound into a container
         ({"/d2": Contents()}, {}, set()),
-        ({"/d2": Contents(hangs=True)}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({"/d2": Contents(is_closed=True)}, {"chunk-2": "missing/chunk-2"}, set()),
         ({}, {"chunk-2": "missing/chunk-2"}, set()),
         ({"/new": Contents(mount=DRIVE)}, {"chunk-2": "/new/chunk-2"}, {"/new"}),
         ({"/home": Contents(mount=DRIVE, is_empty=False)}, {"chunk-2": "missing/chunk-2"}, set()),
@@ -189,6 +192,66 @@ def test_folders_of_two_clusters_and_two_copies_of_a_folder_are_refused(two, tmp
     for extra, reason in ((other, "different clusters"), (twin, "both have chunk-2")):
         with pytest.raises(Refused, match=reason), opened(*two, extra):
             pass
+
+
+def tried_copy(tmp_path, count, replaced, *, rotates):
+    """The folders of a server that has crashed, of which some are replaced by those of a copy that ran later."""
+    live, copy = ([tmp_path / side / str(number) for number in range(count)] for side in ("live", "copy"))
+    with opened(*live) as folders:
+        shutil.copytree(tmp_path / "live", tmp_path / "copy")
+        if rotates:
+            (live[0] / "cluster.key").write_bytes(ClusterKeys(os.urandom(32)).encode())
+            folders.refresh()
+    with opened(*copy):
+        pass
+    for number in replaced:
+        shutil.rmtree(live[number])
+        shutil.copytree(copy[number], live[number])
+    return live, [read_files(one) for one in live]
+
+
+@pytest.mark.parametrize("rotates", [False, True])
+def test_the_folder_of_a_fork_is_named_and_neither_used_nor_changed(tmp_path, rotates):
+    live, before = tried_copy(tmp_path, 4, [1], rotates=rotates)
+    for _ in range(2):
+        with opened(*live) as folders:
+            assert f"{live[1]} has another history" in folders.findings()[0][1]
+            assert load(folders.base / FILE_NAME).chunkd[1].directory == "missing/chunk-2"
+    assert (read_files(live[0])["cluster.key"], read_files(live[1])) == (before[0]["cluster.key"], before[1])
+    shutil.rmtree(live[1])
+    live[1].mkdir()
+    with opened(*live) as folders:
+        assert len(folders.own) == 4
+
+
+@pytest.mark.parametrize(("count", "replaced"), [(2, [1]), (4, [0, 3])])
+def test_without_a_majority_for_one_history_nothing_starts_or_changes(tmp_path, count, replaced):
+    live, before = tried_copy(tmp_path, count, replaced, rotates=True)
+    with pytest.raises(Refused, match="no side has the majority"), opened(*live):
+        pass
+    assert [read_files(one) for one in live] == before
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_an_older_folder_is_used_and_loses_only_a_key_that_was_removed(two, tmp_path, has_copy):
+    with opened(*two) as folders:
+        old = shutil.copytree(two[1], tmp_path / "old")
+        (folders.base / "cluster.key").write_bytes(ClusterKeys(os.urandom(32)).encode())
+        folders.refresh()
+    shutil.rmtree(two[1])
+    key = (old.rename(two[1]) / "cluster.key").read_bytes()
+    if not has_copy:
+        (two[1] / COPY_FILE).unlink()
+    with opened(*two) as folders:
+        assert len(folders.own) == 2
+    assert (key in [one.read_bytes() for one in two[0].glob("cluster.key*")]) != has_copy
+
+
+@pytest.mark.parametrize("older", [Copy(5), Copy(7, history=(5,), settled=7)], ids=["earlier release", "this release"])
+def test_a_folder_that_was_absent_is_no_fork_and_does_not_win(older):
+    for newer in (successor(older), successor(successor(Copy()))):  # the second has lost its `cluster.copy`
+        assert choose([Look(copy=older), Look(copy=newer)]) == newer
+        assert knows(newer, older)
 
 
 def test_copied_pid_files_and_endpoints_are_not_believed(tmp_path):
