@@ -160,7 +160,14 @@ class MirrorKeeper:
     def status(self) -> MirrorStatus:
         awaited = self._newer.awaited if self._config.mirror.enabled else ()
         missed = tuple(one.name for one in self._drives.values() if one.name in awaited and one not in self._unread)
-        return replace(self._status(), awaited=missed, is_looking=self._stamp is None or len(missed) < len(awaited))
+        return replace(
+            self._status(),
+            awaited=missed,
+            is_looking=self._stamp is None or len(missed) < len(awaited),
+            is_missing=self._state == "starting" and self._stamp is not None and not self._unread,
+            is_undecided=self._state == "none"
+            and not all(one.device for one in self._drives.values() if self._is_in_use(one)),
+        )
 
     def _status(self) -> MirrorStatus:
         job, mirror = self._job, self._current

@@ -280,9 +280,16 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     """The disks that cannot be read since a start, and may have a mirror that is ahead."""
     is_looking: bool = False
     """Whether the member has yet to try some disk."""
+    is_missing: bool = False
+    """Whether the member should have a mirror, has read its drives, and is still to write one."""
+    is_undecided: bool = False
+    """Whether a new disk of the host, which the member could not read yet, may be the place for a mirror."""
 
     def fault(self, member: str) -> str:
         """What is wrong, as a sentence; empty if nothing is."""
+        if self.is_missing:
+            remedy = f"; it is writing one to {self.building}" if self.building else ""
+            return f"{member} has no mirror of the metadata yet{remedy}"
         if not self.problem or self.state not in ("current", "failed"):
             return ""
         what = "has no current mirror" if self.state == "failed" else "could not renew its mirror"

@@ -390,7 +390,8 @@ def test_the_drive_of_the_mirror_hangs(site):
 @mends("newer_state", "was set back", "recover --from")
 def test_the_folders_of_the_members_are_set_back(site):
     site.start(command="up", drives=3)
-    wait(site.status, lambda found: all(one["mirror"]["state"] == "current" for one in found["members"]))
+    site.servers[0].running.wait_for("is ready")
+    assert {one["mirror"]["state"] for one in site.status()["members"]} == {"current"}
     images = {one: one.with_name(f"image-{one.name}") for one in site.folder.glob("meta-?")}
     with site.stopped():
         for member, image in images.items():

@@ -49,6 +49,9 @@ CONTACT_S = 5.0
 """Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
 so an API process reads both from the members, which takes two or three seconds."""
 
+MIRRORS_S = 30.0
+"""How long a host that is otherwise ready waits for the first mirrors of its members (chosen: for slow machines)."""
+
 type Step = Callable[[Config, Endpoints], None]
 """Work of a start that needs the cluster, such as creating buckets. It runs in a thread as soon as the cluster takes
 writes, before the host counts as ready or healthy. A TrilithError or OSError ends the host."""
@@ -202,7 +205,7 @@ async def _own_log(config: Config) -> AsyncIterator[None]:
 async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:
     """Report the outcome of the start. If something is missing, report each change until the host is ready."""
     starting = config.path(config.run) / STARTING_FILE
-    logs, late_at, contact_until = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
+    logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
 
     async def take_steps(found: Missing | None) -> None:
         while steps and (found is None or (found.serves and not found.cluster)):
@@ -214,10 +217,10 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
     while True:
         if config.api and {api.name for api in config.api} <= supervisor.given_up:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
-        found, may_find_more = await _examine(supervisor, config, own.left_out)
+        found, patience_s = await _examine(supervisor, config, own.left_out)
         if not isinstance(found := own.added_to(found), str):
-            contact_until = min(contact_until, trio.current_time() + CONTACT_S)
-            if not may_find_more or trio.current_time() >= contact_until:
+            waits_since = min(waits_since, trio.current_time())
+            if trio.current_time() >= waits_since + patience_s:
                 break
         elif trio.current_time() > late_at:
             late_at = math.inf
@@ -239,14 +242,14 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
 
 async def _examine(
     supervisor: Supervisor, config: Config, left_out: dict[str, str]
-) -> tuple[Missing | str | None, bool]:
-    """What is missing, or as text what is still starting; and whether the API may find more nodes in a moment."""
+) -> tuple[Missing | str | None, float]:
+    """What is missing, or as text what is still starting; and how long a start should wait for a better result."""
     own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
     if supervisor.starting:
-        return f"{', '.join(sorted(supervisor.starting))} not up", False
+        return f"{', '.join(sorted(supervisor.starting))} not up", 0
     if all(api.name in failed for api in config.api):  # only an API knows the state of the cluster
         serves = not config.api and not left_out and bool(own - failed.keys())
-        return Missing(serves, failed) if failed else None, False
+        return Missing(serves, failed) if failed else None, 0
 
     def request_status() -> readiness.Facts:
         # The keys are read each time: a host that was down may receive a new root key while it starts.
@@ -256,9 +259,11 @@ async def _examine(
     try:
         facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
     except TrilithError as error:
-        return error.message, False
+        return error.message, 0
     found = readiness.awaited(facts, own, failed) or readiness.missing(facts, own, failed)
-    return found, readiness.may_find_more(facts, own)
+    if found is None and readiness.lacks_mirrors(facts, own):
+        return None, MIRRORS_S
+    return found, CONTACT_S * readiness.may_find_more(facts, own)
 
 
 def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from cluster.config import Config
 from cluster.exit_codes import CommandExit
+from cluster.limits import MIB
 from cluster.local.address import address_advice, own_servers
 from cluster.local.endpoints import Missing
 from cluster.local.hints import other_cluster
@@ -18,6 +19,7 @@ type Facts = dict[str, Any]
 
 _UNREGISTERED = "disks and the default bucket are not registered yet"
 _UNWRITABLE = ("DriveReadOnly", "DriveHangs")
+_SMALL_BYTES = 32 * MIB  # chosen: a mirror of this size takes a few seconds
 _UNUSABLE = ("failed", "read_only", "new_disk")
 
 
@@ -47,6 +49,13 @@ def may_find_more(facts: Facts, own: Collection[str]) -> bool:
     """Whether the API lacks something that it may not have found yet."""
     is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
     return is_blocked or not all(up or name in own for name, up in _up(facts).items())
+
+
+def lacks_mirrors(facts: Facts, own: Collection[str]) -> bool:
+    """Whether a member of this host is about to write its mirror, and its database is so small that this is quick."""
+    small = (one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_BYTES)
+    mirrors = [one.get("mirror") or {} for one in small]
+    return any(one.get("is_undecided") or one.get("state") == "starting" for one in mirrors)
 
 
 def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Missing | None:

@@ -35,7 +35,7 @@ def read(survey: Survey, report: Report) -> None:
         places = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
         limit = " (on its own drive: this mends damaged files, but only a backup outlasts that drive)" * bool(shared)
         report.add("fact", f"mirrors of the metadata: {places}{limit}")
-    if starting := names.get("starting"):
+    if starting := [name for name in names.get("starting", ()) if not mirrors[name].is_missing]:
         report.add("fact", f"no mirror of the metadata yet for {', '.join(starting)}")
     without = [*names.get("none", ()), *names.get("off", ())]
     cause = "`mirror.enabled` is false" if "off" in names else "there is no disk on another drive"

@@ -4,6 +4,8 @@ import threading
 import time
 from pathlib import Path
 
+import trio
+
 from api.admin.check.mirrors import check_mirrors
 from api.operator.status import mirrors
 from api.steward import stale_mirrors
@@ -41,7 +43,16 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_me
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
     drives = Drives(monkeypatch)
+    copy, may_copy = keeper.copy_database, trio.Event()
+
+    async def copy_later(*arguments):
+        await may_copy.wait()
+        return await copy(*arguments)
+
+    monkeypatch.setattr(keeper, "copy_database", copy_later)
     async with watched(members=1) as w:
+        await w.shows("degraded", 0, "meta-1 has no mirror of the metadata yet")
+        may_copy.set()
         await shows_fact(w, "mirrors of the metadata: meta-1 on chunk-1")
         monkeypatch.setattr(mirrors, "FAILING_S", 0.3)
         drives.faults["chunk-1"] = threading.Event()
