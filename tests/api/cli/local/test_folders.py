@@ -27,6 +27,7 @@ from cluster.local.supervisor import take_lock
 from cluster.process import read_pid, write_pid
 from cluster.sealing import ClusterKeys
 from cluster.work_folder import COPY_FILE, live_folder
+from tests.seeded import random_bytes
 
 DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
 NODES = [
@@ -200,7 +201,7 @@ def tried_copy(tmp_path, count, replaced, *, rotates):
     with opened(*live) as folders:
         shutil.copytree(tmp_path / "live", tmp_path / "copy")
         if rotates:
-            (live[0] / "cluster.key").write_bytes(ClusterKeys(os.urandom(32)).encode())
+            (live[0] / "cluster.key").write_bytes(ClusterKeys(random_bytes(32)).encode())
             folders.refresh()
     with opened(*copy):
         pass
@@ -236,7 +237,7 @@ def test_without_a_majority_for_one_history_nothing_starts_or_changes(tmp_path, 
 def test_an_older_folder_is_used_and_loses_only_a_key_that_was_removed(two, tmp_path, has_copy):
     with opened(*two) as folders:
         old = shutil.copytree(two[1], tmp_path / "old")
-        (folders.base / "cluster.key").write_bytes(ClusterKeys(os.urandom(32)).encode())
+        (folders.base / "cluster.key").write_bytes(ClusterKeys(random_bytes(32)).encode())
         folders.refresh()
     shutil.rmtree(two[1])
     key = (old.rename(two[1]) / "cluster.key").read_bytes()
