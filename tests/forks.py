@@ -77,7 +77,7 @@ class Server:
         with self._lock:
             _prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
             try:
-                socket.send_fds(self.connection, [pickle.dumps(tuple(start))], descriptors)
+                socket.send_fds(self.connection, [pickle.dumps((self.owner, *start))], descriptors)
                 if not (pid := self.connection.recv(32)):
                     raise ChildProcessError("the fork server has ended, or could not prepare the fork")
                 return int(pid)
@@ -186,7 +186,10 @@ def _serve():
             while os.getppid() == between:
                 time.sleep(0.001)
             try:
-                _become(start := Start(*pickle.loads(message)), connection, *descriptors)
+                caller, *fields = pickle.loads(message)
+                if os.getppid() != caller:  # nobody would end this process
+                    raise ChildProcessError("the caller was interrupted before it could adopt the fork")
+                _become(start := Start(*fields), connection, *descriptors)
             except OSError:
                 connection.send(b"")
                 raise
