@@ -345,7 +345,7 @@ def refuse_missing(node: MemberConfig | ChunkdConfig) -> None:
     """Raises Refused (BadFolder) if a node has no folder in which it could run or be replaced."""
     if node.directory == f"{MISSING}/{node.name}":
         advice = "give it to `trilith server`, or an empty drive in its place"
-        raise Refused("BadFolder", f"the folder of {node.name} hangs or was not given; {advice}")
+        raise Refused("BadFolder", f"the folder of {node.name} hangs, has another history or was not given; {advice}")
 
 
 def address(text: str, base: str = "") -> Address:

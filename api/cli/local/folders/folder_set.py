@@ -238,7 +238,8 @@ class FolderSet(ExitStack):
             raise Refused(
                 "BadFolder",
                 f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
-                "Nothing was changed. Move the content of the copy's folders away, and start again",
+                "Nothing was changed. Move the content of the copy's folders away, and start again. If those had "
+                "most of the metadata, that start names the recovery",
             )
         self._copy = chosen
         self.keeps_copies |= any(look.copy for look in looks)
