@@ -20,6 +20,7 @@ LAST_SEEDS = {
     "counts votes by message": 8,
     "cuts a decoded piece from the start of its block": 1,
     "cuts what no database holds": 16,
+    "does not sync a backup": 1,
     "does not sync a chunk's file": 3,
     "does not sync a chunk's name": 3,
     "drains into one zone": 1,
