@@ -162,6 +162,18 @@ async def test_the_next_steward_continues_at_the_cursor_and_survives_a_faulty_ha
         assert progress.error == "ValueError: a fault in a library"
 
 
+async def test_a_full_window_stops_the_reading_until_a_change_is_finished(monkeypatch):
+    monkeypatch.setattr("api.feed.window.CHANGES_MAX", 1)
+    async with subscribed() as consumer, consumer.steward():
+        consumer.rejected = {"a"}
+        await consumer.put("a")
+        await consumer.reaches(lambda state: state.subscription.progress.failures)
+        await consumer.put("b")
+        consumer.rejected = set()
+        await consumer.reaches(lambda state: state.lag == 0)
+        assert consumer.got == ["a", "b"]
+
+
 async def test_the_gap_at_the_cap_comes_before_the_changes_that_are_left():
     async with subscribed() as consumer:
         await consumer.put(*map(str, range(20)))
