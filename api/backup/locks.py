@@ -37,7 +37,7 @@ _RENEWAL_S, _RETRY_S = 180.0, 30.0
 
 _FLOCKED = "f10c00000"  # longer than the random digits after it; earlier releases accept only hex digits there
 _NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
-"""The name of a lock. The names of its files add a number, except those of earlier releases."""
+"""The name of a lock. Each file of the lock has this name and a number. Earlier releases write no number."""
 
 
 @contextmanager

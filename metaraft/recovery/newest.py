@@ -51,7 +51,7 @@ def no_metadata(sources: Iterable[Source]) -> Corrupt:
 
 
 def agreeing(sources: Sequence[Source], preferred: Source) -> list[Stretch]:
-    """The entries of one history: those of the `preferred` source, and then of the newest ones that fit."""
+    """The log of the `preferred` source, and each further log that contradicts no chosen log, the newest first."""
     logs = [preferred.log]
     try:
         for one in sorted(sources, key=lambda one: one.end, reverse=True):

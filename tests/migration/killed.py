@@ -18,7 +18,7 @@ FROZEN = "frozen at the moment"
 
 
 def kill_all(leader):
-    """Kill this program with all its processes, also those that one of them starts at this moment."""
+    """Kill all processes of a session. The second round kills a process that was started during the first."""
     for _ in range(2):
         kill(_session_of(leader))
 

@@ -196,7 +196,7 @@ def test_folders_of_two_clusters_and_two_copies_of_a_folder_are_refused(two, tmp
 
 
 def tried_copy(tmp_path, count, replaced, *, rotates):
-    """The folders of a server that has crashed, of which some are replaced by those of a copy that ran later."""
+    """Copy a running server, crash it, and start the copy. Then put the copy's folders in the places `replaced`."""
     live, copy = ([tmp_path / side / str(number) for number in range(count)] for side in ("live", "copy"))
     with opened(*live) as folders:
         shutil.copytree(tmp_path / "live", tmp_path / "copy")
