@@ -160,10 +160,8 @@ class Lock:
                     f"ends within {EXPIRY_S / 60:.0f} minutes",
                 )
         for file in ended:
-            if not self._store.delete(
-                file.name, or_hide=True
-            ):  # the later files are younger, so the store keeps them too
-                break
+            if not self._store.delete(file.name, or_hide=True):
+                break  # the later files are younger, so the store keeps them too
 
 
 def _has_ended(files: list[Listed], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:

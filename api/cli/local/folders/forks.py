@@ -6,7 +6,8 @@
   majority to run, so every later copy of the same history knows that generation.
 * So two folders are of different histories if neither knows the settled generation of the other. A folder also
   contradicts another if it should have stored that folder's settled generation, and does not know it.
-* A time or a term never decides between two histories. The majority of the folders does.
+* The majority of the folders decides between two histories. If as many folders contradict the newest copy as agree
+  with it, and they have settled nothing else, they count as set back, and the newest copy wins.
 """
 
 import secrets
