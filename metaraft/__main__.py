@@ -33,6 +33,7 @@ from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost, SlotRemoved
+from metaraft.server.peer_histories import IsFork
 from metaraft.server.unwritable import passing_fault, serve_reads
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.state.machine import UnknownMeaning
@@ -221,9 +222,13 @@ def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
         advice = remove if has(SlotRemoved) else f"After a move this is expected. If the new host is lost: {replace}"
         _log.critical("retired", reason=f"{reason}. {advice}")
         return RoleExit.CONFIG
-    for kind, event in ((StateDiverged, "member_differs"), (LostEntries, "entries_lost")):
+    for kind, event, advice in (
+        (IsFork, "fork_found", f"Its files are unchanged. To let this host join the others, {replace}"),
+        (StateDiverged, "member_differs", untrusted),
+        (LostEntries, "entries_lost", untrusted),
+    ):
         if has(kind):
-            _log.critical(event, reason=f"{reason}. {untrusted}")
+            _log.critical(event, reason=f"{reason}. {advice}")
             return RoleExit.DISK
     if any(isinstance(one, DiskFailed) and getattr(one.__cause__, "errno", None) in FULL for one in errors):
         _log.critical("disk_full", reason=f"{reason}. {name} restarts by itself, and serves once there is space")

@@ -10,9 +10,10 @@ from typing import IO
 
 from api.backup.destination import PART_BYTES, Destination, Run
 from cluster.errors import Corrupt, Refused
-from metaraft.recovery.salvage.pages import BRANCH, LEAF, Pages
+from metaraft.recovery.salvage.pages import Pages
 from metaraft.rows.checksums import unseal
 from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.rows.tree import BRANCH, LEAF
 
 _CACHED_PAGES = 256
 _key_of = attrgetter("key")

@@ -11,7 +11,15 @@ from msgspec.structs import replace
 from api.host_sync.envelope import Recipient
 from api.host_sync.items import AUTHORITY, MINIO_CONFIG, files_of, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
-from api.host_sync.sharing import apply_shared, deferred_changes, opened, own_recipient, share
+from api.host_sync.sharing import (
+    apply_shared,
+    deferred_changes,
+    foreign_items,
+    forget_items,
+    opened,
+    own_recipient,
+    share,
+)
 from api.host_sync.survey import SERVERS, survey
 from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
@@ -125,8 +133,19 @@ class HostSync:
         await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
         return True
 
+    async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> None:
+        """Forget the versions that the log does not have. An only host keeps them: its metadata was set back, and a
+        recovery may need its keys."""
+        config, is_one_of_several = self._config, len(synced.registry.recipients) > 1
+        if is_one_of_several and (names := await trio.to_thread.run_sync(foreign_items, config, synced.files, items)):
+            again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
+            if again is not None and again.files == synced.files:
+                _log.warning("shared_files_of_a_fork", items=sorted(names))
+                await trio.to_thread.run_sync(forget_items, config, names)
+
     async def _follow_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
         config, meta, files = self._config, self._meta, synced.files
+        await self._leave_fork(synced, items)
         if AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
         elif MINIO_CONFIG not in items and files_of(config, MINIO_CONFIG)[0].exists():  # set before the cluster grew

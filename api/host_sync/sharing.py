@@ -5,18 +5,23 @@ the item changes again, and the status reports the difference.
 
 A command that finds no leader changes its own host, and records the items as deferred. The host shares them once there
 is a leader. If another host has changed such an item meanwhile, the log wins.
+
+A host from a fork of the cluster has applied versions that the log does not have. It takes the log's in their place,
+and keeps a copy of its cluster keys.
 """
 
 import os
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
 import trio
+from blake3 import blake3
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
-from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, read_item, write_items
+from api.host_sync.items import AUTHORITY, CLUSTER_KEY, SETTING, files_of, has_item, read_item, write_items
 from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
@@ -37,11 +42,13 @@ RENEWAL_CHECK_S = 3600.0
 
 
 class _Applied(msgspec.Struct, frozen=True):
-    """`deferred` has no content for an item of files, so that keys stay in their own files."""
+    """`deferred` has no content for an item of files, so that keys stay in their own files. `digests` has a hash
+    of each item's content at its applied version."""
 
     cluster_id: str
     versions: dict[str, int] = {}
     deferred: dict[str, bytes] = {}
+    digests: dict[str, str] = {}
 
 
 @contextmanager
@@ -122,6 +129,28 @@ def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
     }
 
 
+def foreign_items(config: Config, files: SharedFiles, items: Mapping[str, bytes]) -> list[str]:
+    """The items of which this host has applied a version that is not in `files`. Blocking. Raises OSError."""
+    record = _read_applied(config)
+    return [
+        name
+        for name, version in record.versions.items()
+        if version > files.versions.get(name, 0)
+        or (version == files.versions[name] and record.digests.get(name) not in (None, _digest(items.get(name, b""))))
+    ]
+
+
+def forget_items(config: Config, names: Collection[str]) -> None:
+    """Let `apply_shared` write these items again. Blocking. Raises OSError."""
+    with _locked(config):
+        record = _read_applied(config)
+        if CLUSTER_KEY in names and (file := files_of(config, CLUSTER_KEY)[0]).exists():
+            write_file(file.with_name(f"{file.name}.replaced-{time.time_ns()}"), file.read_bytes(), 0o600)
+        for name in names:
+            record.versions.pop(name, None)
+        _write_applied(config, record)
+
+
 def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
     """Write the items that have a new version, and compare the others. Blocking. Raises OSError, Corrupt (BadSeal),
     Refused (BadConfig)."""
@@ -140,7 +169,7 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
                 problems.append(f"{', '.join(names)}: {error}")
             else:
                 for name in names:
-                    applied[name] = files.versions[name]
+                    applied[name], record.digests[name] = files.versions[name], _digest(items[name])
                     record.deferred.pop(name, None)
                 _write_applied(config, record)
         config = reloaded(config) if new else config
@@ -178,6 +207,10 @@ def _has(config: Config, name: str, content: bytes) -> bool:
         return has_item(config, name, content)
     except (OSError, Refused):
         return False
+
+
+def _digest(content: bytes) -> str:
+    return blake3(content).hexdigest()
 
 
 def _read_applied(config: Config) -> _Applied:

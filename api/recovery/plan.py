@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import time
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -23,17 +24,20 @@ from cluster.local.restored import ASIDE, find_restored
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.mirror.writer import Notes, read_notes
+from metaraft.raft.history import outvoted
 from metaraft.raft.membership import RESIZE_LEVEL, is_batch
 from metaraft.rebuild.logs import Position
 from metaraft.recovery.newest import no_metadata
 from metaraft.recovery.sources import Source
+
+_TIME = "%Y-%m-%d %H:%M:%S UTC"
 
 
 def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
     """The sources with the `wanted` cluster id or path, or else those of the newest cluster. Clusters that were
     restored from each other share disk ids, and the later one has the higher revisions.
 
-    Raises Refused (NothingFound, OtherCluster), Corrupt (NoMetadata).
+    Raises Refused (NothingFound, OtherCluster, TwoHistories), Corrupt (NoMetadata).
     """
     usable = [one for one in found.sources if one.start is not None]
     if not found.sources:
@@ -69,8 +73,23 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
                 "the folders and the backup of one cluster",
             )
     if wanted != str(newest.path):
-        return chosen
+        return _of_one_history(chosen)
     return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
+
+
+def _of_one_history(sources: list[Source]) -> list[Source]:
+    """Leave out the sources that most others contradict. A higher term or a later time may be that of a fork."""
+    forks, is_decided = outvoted(sources, Source.differs)
+    if not is_decided:
+        ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)
+        raise Refused(
+            "TwoHistories",
+            f"the sources have different histories, because a copy of the cluster has run on its own, and no side has "
+            f"the majority: {ends}. Choose one by --from and its path",
+        )
+    for one in forks:
+        one.is_fork = True
+    return [one for one in sources if not one.is_fork]
 
 
 def _extends_lost_changes(other: Source, wanted: Source) -> bool:

@@ -55,7 +55,7 @@ class Remains:
 
     def setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
         """The setups of a cluster's hosts, packed and unpacked, the newest first."""
-        newest_first = sorted(self.sources, key=lambda one: one.end, reverse=True)
+        newest_first = sorted(self.sources, key=lambda one: (not one.is_fork, one.end), reverse=True)
         packed = [*([pack_setup(self.config)] if self.config else []), *(one.setup() for one in newest_first)]
         found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
         # A drive that has missed the end of a takeover must not cause a second copy.

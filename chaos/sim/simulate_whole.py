@@ -28,6 +28,8 @@ FAULTS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(
         ("cut-after-vote", "flipped-bits", "failed-reads", "absent-disk", "emptied"), (FOUR_DRIVES, THREE_HOSTS)
     ),
+    **dict.fromkeys(("older-copy", "forked-copy"), (FOUR_DRIVES, THREE_HOSTS)),
+    **dict.fromkeys(("damaged-page", "rotated-key"), LAYOUTS),
     **dict.fromkeys(("blackout", "cut-links", "slow-links"), (THREE_HOSTS,)),
 }
 FEATURES: dict[str, tuple[str, ...]] = {

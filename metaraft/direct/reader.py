@@ -65,6 +65,7 @@ from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.lock_table import linked_folder
 from metaraft.rows.lookups import access_changes_since, bucket_row
 from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
+from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 HEARTBEATS_MAX = 3
@@ -191,7 +192,7 @@ class DirectReader:
 
     def _get(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> Found:
         # Reads of one bucket share these rows until the applied index or the hash of all rows changes.
-        shared, shared_by = self._shared, (rows.get_unverified(APPLIED_KEY), query.bucket, known)
+        shared, shared_by = self._shared, (bytes(rows.get_unverified(APPLIED_KEY) or b""), query.bucket, known)
         if shared[0] != shared_by:
             shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
         _, stored_bucket, revision, changed = shared
@@ -300,7 +301,7 @@ def _map_bytes(offer: Offer) -> int:
     return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
 
 
-def _open(offer: Offer, table: int) -> lmdb.Environment:
+def _open(offer: Offer, table: int) -> Tree:
     """Open a member's database to read. Blocking. Raises Refused (NotDirect), OSError, lmdb.Error."""
     if (offer.schema, offer.level) != (SCHEMA, LEVEL):
         raise Refused("NotDirect", "the member runs another version of the program")
@@ -324,4 +325,4 @@ def _open(offer: Offer, table: int) -> lmdb.Environment:
         if (found.st_dev, found.st_ino) != offer.file:
             raise Refused("NotDirect", f"{offer.directory} is another folder here than for the member")
         undo.pop_all()
-    return database
+    return Tree(database)

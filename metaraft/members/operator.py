@@ -77,7 +77,7 @@ class Operator:
         async with trio.open_nursery() as nursery:
             for member in self.config.member:
                 nursery.start_soon(ask, member.slot)
-        for answer in found.values():
+        for answer in (one for one in found.values() if not one.may_be_fork):
             await self.client.learn(answer.in_force if answer.committed else answer.applied)
         return found
 

@@ -23,11 +23,12 @@ from metaraft.mirror.drive import reason_of
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.mirror.writer import Notes, read_notes, write_notes
+from metaraft.raft.history import Landmark
 from metaraft.rebuild.isolation import isolated
 from metaraft.rebuild.logs import Position
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
-from metaraft.storage.inspect import FORMAT_KEY, check_cluster, walk_rows
+from metaraft.storage.inspect import FORMAT_KEY, applied_landmarks, check_cluster, walk_rows
 from metaraft.storage.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
 
 NO_DAMAGE = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
@@ -43,6 +44,7 @@ class DatabaseFacts(msgspec.Struct, frozen=True):
     is_corrupt: bool = False
     has_changed: bool = False
     is_copy: bool = False
+    landmarks: tuple[Landmark, ...] = ()
 
 
 class JournalFacts(msgspec.Struct, frozen=True):
@@ -61,7 +63,8 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
     file, stamp = database_of(folder), read_stamp(folder)
     found = DatabaseFacts(None, is_copy=stamp.stop is None and stamp.has_moved(folder))
     try:
-        found = replace(found, applied=isolated(partial(_applied, file, cluster_id), Position))
+        landmarks = landmarks_in(file, cluster_id)
+        found = replace(found, applied=Position(landmarks[-1].term, landmarks[-1].entry), landmarks=landmarks)
         return isolated(partial(_verified, found, folder, stamp, bytes_max), DatabaseFacts)
     except Corrupt as error:
         return replace(found, damage=f"{error.code}: {error.message}", is_corrupt=True)
@@ -71,14 +74,19 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
         return replace(found, damage=str(error))
 
 
-def _applied(file: Path, cluster_id: str) -> Position:
+def landmarks_in(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
+    """The landmarks of a database; the last is the last entry applied. Raises Refused (WrongStore), Corrupt if the file
+    is damaged, Unavailable if no process can be started, and OSError."""
+    return isolated(partial(_landmarks, file, cluster_id), tuple[Landmark, ...])
+
+
+def _landmarks(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
     if not file.stat().st_size:
         raise Corrupt("StoreRot", f"the database {file} is empty")
     with open_snapshot(file) as txn:
         if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
             raise Corrupt("StoreRot", f"the database {file} lacks the row of its format")
-        stored = check_cluster(rows, file.parent, cluster_id)
-    return Position(stored.term, stored.index)
+        return applied_landmarks(rows, check_cluster(rows, file.parent, cluster_id))
 
 
 def _verified(found: DatabaseFacts, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseFacts:

@@ -3,6 +3,7 @@
 * No member runs meanwhile, and all get the same rows and a new term. So no forgotten vote or entry can matter.
 * A state that is known to lack changes is accepted only if it continues a member's own database, or if the folders
   are a copy. Otherwise nothing is changed: `trilith recover` may save more.
+* A member or a mirror of another history than most is neither used nor changed (`metaraft.raft.history`).
 """
 
 import shutil
@@ -17,10 +18,11 @@ from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.mending.diagnosis import DatabaseFacts, JournalFacts
 from metaraft.mending.install import DRAFT, commit, write_journal
-from metaraft.mending.remains import Built, Candidate, Database, Remains
+from metaraft.mending.remains import Built, Candidate, Database, Remains, undecided
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended
-from metaraft.rebuild.logs import Position, join
+from metaraft.raft.history import outvoted
+from metaraft.rebuild.logs import Log, Position, Trace, join
 from metaraft.rebuild.routes import Route
 from metaraft.storage.database import ORIGIN_INDEX
 from metaraft.storage.quarantine import is_quarantined
@@ -41,7 +43,8 @@ class Examined(NamedTuple):
 def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extends: bool = False) -> None:
     """Give the members the newest state. With `only_extends` nothing changes unless later entries continue the journal
     of the first. Raises Corrupt (NotMended), Unavailable, UnknownMeaning, OSError."""
-    remains, first = _gather(config, members), members[0]
+    remains, members = _gather(config, members)
+    first = members[0]
     is_copy = any(one.database.is_copy for one in members)
     found = [one for one in remains.candidates() if _is_acceptable(one, remains, members, is_copy=is_copy)]
     if only_extends:
@@ -79,18 +82,31 @@ def rewrite_database(config: Config, member: Examined, cause: str) -> None:
         _commit(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
 
 
-def _gather(config: Config, members: Sequence[Examined]) -> Remains:
+def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[Examined]]:
+    """Also returns the members that are not from a fork."""
     remains, is_lone = Remains(config, [Database("", Position())]), len(members) == 1
+    names = {one.node.slot: "its {}" if is_lone else f"the {{}} of {one.node.name}" for one in members}
+    traces = {one.node.slot: _trace(config, one, names[one.node.slot], is_lone=is_lone) for one in members}
+    forks, is_decided = outvoted([*traces], lambda one, other: traces[one].differs(traces[other]))
+    if not is_decided:
+        raise undecided([traces[slot] for slot in forks])
+    members = [one for one in members if one.node.slot not in forks]
     for node, folder, database, _ in members:
-        name = "its {}" if is_lone else f"the {{}} of {node.name}"
-        remains.add_journal(node.slot, folder / "journal", name.format("journal"))
+        name, remains.journals[node.slot] = names[node.slot], traces[node.slot].log
         if database.applied is not None:
             remains.committed.append(database.applied)
             # Among several members, a quarantined database may have valid rows that differ from the others'.
             if not database.is_corrupt and (is_lone or not is_quarantined(folder / "store")):
                 remains.databases.append(Database(name.format("database"), database.applied, database_of(folder)))
-    remains.add_mirrors()
-    return remains
+    remains.add_mirrors([traces[one.node.slot] for one in members])
+    return remains, members
+
+
+def _trace(config: Config, member: Examined, name: str, *, is_lone: bool) -> Trace:
+    """A lone member commits all that its journal has. A damaged journal may show entries that it has taken back."""
+    (log := Log(name.format("journal"), config.cluster_id)).read_journal(member.folder / "journal")
+    committed = log.last_index if is_lone else (member.database.applied or Position()).entry
+    return Trace([*member.database.landmarks, *log.landmarks(0 if member.journal.damage else committed)], log)
 
 
 def _lacking(end: Position, remains: Remains, members: Sequence[Examined]) -> int:

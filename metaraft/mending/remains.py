@@ -2,6 +2,7 @@
 
 import errno
 import shutil
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -15,12 +16,13 @@ from cluster.disk import FULL
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
-from metaraft.mending.diagnosis import NO_DAMAGE, mirrors_on
+from metaraft.mending.diagnosis import NO_DAMAGE, landmarks_in, mirrors_on
 from metaraft.mirror.drive import HANG_S, reason_of
 from metaraft.mirror.reader import Mirror
+from metaraft.raft.history import outvoted
 from metaraft.raft.membership import Membership
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Log, Position, SegmentFile, Stretch
+from metaraft.rebuild.logs import Log, Position, SegmentFile, Stretch, Trace
 from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
@@ -77,30 +79,44 @@ class Remains:
         """The highest term that any file names."""
         return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
 
-    def add_journal(self, slot: int, folder: Path, source: str) -> None:
-        """Raises OSError."""
-        log = self.journals[slot] = Log(source, self.config.cluster_id)
-        log.read_journal(folder)
-
-    def add_mirrors(self) -> None:
-        """Add the mirrors on the drives that respond. Call it after `add_journal`."""
+    def add_mirrors(self, members: Sequence[Trace]) -> None:
+        """Add the mirrors on the drives that respond, unless they are of another history than the members or than most
+        other mirrors. Raises Corrupt (NotMended) if no history has the most."""
+        found: list[tuple[Mirror, Trace]] = []
         for disk in local_nodes_only(self.config).chunkd:
             with suppress(TrilithError):
                 if isolated(partial(self._count_mirrors, disk), int, HANG_S):
-                    for mirror in mirrors_on(self.config, disk):
-                        self._add_mirror(mirror)
+                    found += [
+                        (one, trace) for one in mirrors_on(self.config, disk) if (trace := self._read(one, members))
+                    ]
+        forks, is_decided = outvoted(found, lambda one, other: one[1].differs(other[1]))
+        if not is_decided:
+            raise undecided([trace for _, trace in forks])
+        for mirror, trace in found:
+            if (mirror, trace) not in forks:
+                self._add_mirror(mirror, trace.log)
 
     def _count_mirrors(self, disk: ChunkdConfig) -> int:
         return len(mirrors_on(self.config, disk))
 
-    def _add_mirror(self, mirror: Mirror) -> None:
+    def _read(self, mirror: Mirror, members: Sequence[Trace]) -> Trace | None:
         log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
         try:
             log.read(SegmentFile(*mirror.log_place()))
-            if any(map(log.contradicts, self.journals.values())):
+            landmarks = log.landmarks()
+            with suppress(TrilithError, OSError):  # the entries are of use without the base
+                landmarks += landmarks_in(mirror.base, mirror.cluster_id)
+            if any(map((trace := Trace(landmarks, log)).differs, members)):
                 raise Corrupt("MirrorDamaged", "it has another history than the journal")
-            self.mirrors.append(log)
-            self.committed += [one.end for one in log.stretches]
+        except (TrilithError, OSError) as error:
+            self.faults.append(f"{log.source}: {reason_of(error)}")
+            return None
+        return trace
+
+    def _add_mirror(self, mirror: Mirror, log: Log) -> None:
+        self.mirrors.append(log)
+        self.committed += [one.end for one in log.stretches]
+        try:
             base = read_manifest(mirror.base)
             self.committed.append(start := Position(base.term, base.index))
             self.databases.append(Database(log.source, start, mirror.base, is_mirror=True))
@@ -123,6 +139,12 @@ class Remains:
                 raise
             self.faults.append(f"{candidate.database.source or 'the log'}: {reason_of(error)}")
             return None
+
+
+def undecided(traces: Sequence[Trace]) -> Corrupt:
+    """The error for sources of several histories, none of which has the most."""
+    names = " and ".join(one.log.source for one in traces)
+    return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
 
 
 def _build(config: Config, candidate: Candidate, folder: Path) -> Built:

@@ -40,6 +40,7 @@ from metaraft.mirror.verification import child_turn, verify, verify_in_child
 from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, create, read_stored
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
+from metaraft.raft.log import Entry
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.pause import is_paused
 from metaraft.snapshot.snapshot_file import ROOM_FACTOR
@@ -561,11 +562,17 @@ class MirrorKeeper:
             # The member's folder was set back, such as to an image of its drive. Only the mirror may have the rest.
             self._ahead.add(folder)
             await mirror.note(is_ahead=True)
-        elif self._journal.term_at(index) != term:
+        elif self._journal.term_at(index) != term or self._is_foreign(await drive.call(Mirror.of(folder).last_data)):
             self._useless.add(folder)
         else:
             return mirror
         return None
+
+    def _is_foreign(self, entry: Entry | None) -> bool:
+        """Whether the journal has other data for a mirror's entry. A fork uses the same indexes and terms."""
+        with failing_disk(), suppress(Corrupt, IndexError):  # an applied entry may be damaged or cut
+            return entry is not None and self._journal.entry(entry.index).data not in (b"", entry.data)
+        return False
 
     async def _maybe_continue(self, mirror: Writer) -> None:
         drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index

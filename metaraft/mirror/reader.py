@@ -95,6 +95,12 @@ class Mirror:
                 raise _damaged(segment.file, "it has no record")
             return segment.header, last[0]
 
+    def last_data(self) -> Entry | None:
+        """The last entry with data among the last writes. Raises Corrupt (MirrorDamaged), OSError."""
+        with self._segment() as segment:
+            found = (one for one in segment.records(segment.late_write()) if one.kind == RecordKind.ENTRY and one.data)
+            return next((Entry(one.index, one.term, one.data) for one in deque(found, maxlen=1)), None)
+
     def stopped_cleanly(self) -> bool:
         """Whether the mirror ends with a clean stop of its member, and so has all that the member knew to be committed
         then. The cluster may have gone on without this member or this drive. Raises OSError."""

@@ -22,7 +22,7 @@ from metaraft.protocol.messages import SERVICE
 class MemberChannels:
     """The channels by slot, maintained by `run`.
 
-    `on_change` gets the slot and whether it is connected. `beside` runs for each channel as long as the channel exists.
+    `on_change` gets the slot and whether it is connected. `beside` runs for each slot as long as its channel exists.
     """
 
     def __init__(
@@ -30,7 +30,7 @@ class MemberChannels:
         config: Config,
         me: NodeIdentity,
         on_change: Callable[[int, bool], None],
-        beside: Callable[[Channel], Awaitable[None]] | None = None,
+        beside: Callable[[int, Channel], Awaitable[None]] | None = None,
     ) -> None:
         self.by_slot: dict[int, Channel] = {}
         self._config = config
@@ -73,16 +73,16 @@ class MemberChannels:
     def _start(self, slot: int) -> None:
         if self._nursery is not None:
             self._scopes[slot] = trio.CancelScope()
-            self._nursery.start_soon(self._maintain, self.by_slot[slot], self._scopes[slot])
+            self._nursery.start_soon(self._maintain, slot, self.by_slot[slot], self._scopes[slot])
 
-    async def _maintain(self, channel: Channel, scope: trio.CancelScope) -> None:
+    async def _maintain(self, slot: int, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.run)
                 for host in (*self._hosts, "") if self._hosts else ():
                     nursery.start_soon(self._search, channel, host)
                 if self._beside is not None:
-                    nursery.start_soon(self._beside, channel)
+                    nursery.start_soon(self._beside, slot, channel)
 
     async def _search(self, channel: Channel, host: str) -> None:
         """Whenever a channel is down, look for its member at a host; without one, at the given address."""

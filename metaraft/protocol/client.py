@@ -134,7 +134,8 @@ class MetaClient:
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
         self._urgent = 0  # calls in flight, without those that the leader may hold back
         self._expected: tuple[str, int] | None = None  # trace id and access revision of the last `expect_read`
-        self._connections = MemberChannels(config, me, self._known.changed, None if direct is None else direct.follow)
+        beside = None if direct is None else lambda _slot, channel: direct.follow(channel)
+        self._connections = MemberChannels(config, me, self._known.changed, beside)
         self._channels = self._connections.by_slot
         self._shared = SharedReads(self._channels, lambda deadline: self.index(deadline=deadline))
         self._use(remembered(config))
@@ -244,7 +245,8 @@ class MetaClient:
                 response = decode_members(body)
                 self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
                 self._is_large[slot] = response.is_large
-                await self.learn(response.applied)
+                if not response.may_be_fork:
+                    await self.learn(response.applied)
                 return response.is_idle
         return False
 

@@ -13,6 +13,7 @@ import msgspec
 
 from cluster.text import human_bytes
 from metaraft.protocol.iam.changes import Subjects
+from metaraft.raft.history import Landmark
 from metaraft.raft.membership import Change, Membership
 
 SERVICE = "metaraft"
@@ -52,9 +53,9 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 class Method(enum.IntEnum):
     """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
 
-    Only members call RAFT, NOTE, REPORT, INTRODUCE and SEND_COMMIT, which have no response, and SNAPSHOT_OFFER,
-    SNAPSHOT_READ and SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR. Chunk daemons may
-    not call COMMIT, READ, READ_AT, READ_AFTER, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
+    Only members call RAFT, NOTE, REPORT, INTRODUCE and SEND_COMMIT, which have no response, and HISTORY,
+    SNAPSHOT_OFFER, SNAPSHOT_READ and SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR.
+    Chunk daemons may not call COMMIT, READ, READ_AT, READ_AFTER, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
@@ -89,6 +90,7 @@ class Method(enum.IntEnum):
     READ_AT = 30
     READ_AFTER = 31
     SEND_COMMIT = 32
+    HISTORY = 33
     LOGS = 40
 
 
@@ -219,6 +221,27 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     is_idle: bool = False
     is_large: bool = False
     """Whether small objects should stay out of its database (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
+    may_be_fork: bool = False
+    """Whether the membership may be that of another history, so that a client must not adopt it."""
+
+
+class History(msgspec.Struct, frozen=True, array_like=True):
+    """The body of HISTORY, and its response (`metaraft.server.peer_histories`).
+
+    `committed` describes some committed entries, in order, and `end` the last entry of the log. All voters have once
+    had the entry `acknowledged`. `forks` has the slots in which the sender has found another history.
+    """
+
+    incarnation: str
+    committed: tuple[Landmark, ...]
+    end: Landmark
+    acknowledged: int = 0
+    forks: tuple[int, ...] = ()
+
+    @property
+    def first_entry(self) -> int:
+        """Nothing is known about the entries before this one."""
+        return self.committed[0].entry if self.committed else 0
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
@@ -397,6 +420,10 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """The parts of `sync_s` (`cluster.waits.UsualSync`); 0 from an earlier release."""
     page_s: float = 0.0
     """How long a page takes that is not cached; 0 unless the database is large and has recently needed some."""
+    forks: tuple[int, ...] = ()
+    """The slots that had another history than this member when it last heard of them."""
+    is_set_back: bool = False
+    """Whether the member has lost entries that it had acknowledged, and has not got them again."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -410,6 +437,7 @@ decode_snapshot_request = msgspec.msgpack.Decoder(SnapshotRequest).decode
 decode_snapshot_piece = msgspec.msgpack.Decoder(SnapshotPiece).decode
 decode_members = msgspec.msgpack.Decoder(MembersResponse).decode
 decode_change = msgspec.msgpack.Decoder[Change](Change).decode
+decode_history = msgspec.msgpack.Decoder(History).decode
 decode_introduction = msgspec.msgpack.Decoder(Introduction).decode
 decode_move = msgspec.msgpack.Decoder(MoveLeader).decode
 decode_status = msgspec.msgpack.Decoder(MemberStatus).decode

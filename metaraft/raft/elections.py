@@ -207,6 +207,7 @@ class Elector(syncobj.SyncObj):
             and self._is_member
             and not self._leader_is_alive()
             and self._up_to_date(message.last_index, message.last_term)
+            and message.last_index >= self._SyncObj__raftCommitIndex  # a fork may have a higher term and a shorter log
         )
         self.outbox.post(slot, PreVoteResponse(self.term, message.term, message.round, granted, self.outbox.requester))
 

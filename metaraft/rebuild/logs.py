@@ -4,6 +4,7 @@ An index and a term name one entry, and with it all entries before it (Raft, 5.3
 backwards, and each entry may come from any file that has it. Functions that read block.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -15,6 +16,7 @@ from cluster.errors import Corrupt
 from cluster.limits import KIB
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, Read, Record, RecordKind, decode_header
 from metaraft.journal.segments import segment_path, sequences
+from metaraft.raft.history import Landmark, contradict, landmark_of
 from metaraft.raft.log import Entry
 
 _BLOCK_BYTES = 4 * KIB
@@ -144,6 +146,13 @@ class Log:
                     max(one.first, since.entry + 1) if one.term == since.term else one.first, one.last
                 )
 
+    def landmarks(self, last: float = math.inf) -> list[Landmark]:
+        """Where each term begins and ends, up to the entry `last`. Raises as `Stretch.entries`."""
+        found, stretches = list[Landmark](), [one for one in self.stretches if one.first <= last]
+        for one in {one.term: one for one in reversed(stretches)}.values():  # a term's second entry has its first data
+            found += map(landmark_of, one.entries(one.first, int(min(one.first + 1, one.last, last))))
+        return found + [Landmark(int(min(one.last, last)), one.term) for one in stretches]
+
     def contradicts(self, other: "Log") -> bool:
         """Whether it has other content for the last entries of another log. A member that was set back, and has gone on
         from there, uses indexes and terms a second time. Raises as `Stretch.entries`."""
@@ -154,6 +163,26 @@ class Log:
             for own, its in pairs
             if (last := min(own.last, its.last)) >= max(own.first, its.first)
         )
+
+
+class Trace(NamedTuple):
+    """What shows the history of a member, a mirror or a backup: some entries that it has committed, and its log."""
+
+    committed: Sequence[Landmark]
+    log: Log
+
+    def differs(self, other: "Trace") -> bool:
+        """Whether one of both is from a fork of the other. Raises as `Stretch.entries`."""
+        if contradict(self.committed, other.committed) or self.log.contradicts(other.log):
+            return True
+        return self._has_other_data(other) or other._has_other_data(self)
+
+    def _has_other_data(self, other: "Trace") -> bool:
+        """Whether this log has the index and the term of another's landmark, with other data."""
+        for one in sorted((one for one in other.committed if one.digest), reverse=True):
+            for stretch in (each for each in self.log.stretches if each.has(Position(one.term, one.entry))):
+                return contradict([one, *map(landmark_of, stretch.entries(one.entry, one.entry))])
+        return False
 
 
 def join(stretches: Sequence[Stretch], start: Position, end: Position) -> list[Piece] | None:

@@ -4,6 +4,7 @@ Each source has a database and the log entries that follow it. Either may be dam
 A member contributes its whole journal, because entries beyond its commit index may have been acknowledged.
 """
 
+import math
 import os
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -25,10 +26,11 @@ from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Log, Position, SegmentFile, join
+from metaraft.rebuild.logs import Log, Position, SegmentFile, Trace, join
 from metaraft.rebuild.routes import furthest
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, errors, open_file
 from metaraft.rows.lookups import disks_of, state_of
@@ -36,7 +38,7 @@ from metaraft.rows.schema import Space, space_key
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning, membership
-from metaraft.storage.inspect import read_stored, walk_rows
+from metaraft.storage.inspect import applied_landmarks, read_stored, walk_rows
 from metaraft.storage.quarantine import refuse_quarantined
 
 _UPKEEP = (
@@ -86,6 +88,9 @@ class Source:
     members: Membership = field(default_factory=lambda: NO_MEMBERS)
     damage: str = ""
     log: Log = field(default_factory=lambda: Log("", ""))
+    landmarks: tuple[Landmark, ...] = ()
+    is_fork: bool = False
+    """Whether most other sources are of another history."""
 
     @property
     def database(self) -> Path:
@@ -110,6 +115,17 @@ class Source:
         return (
             self.entries(start) if self.damage else self._noting_damage(furthest(self.log.stretches, start).entries())
         )
+
+    def differs(self, other: "Source") -> bool:
+        """Whether one of both is from a fork of the other. What cannot be read again proves nothing."""
+        with suppress(Corrupt, OSError):
+            return self._trace().differs(other._trace())
+        return False
+
+    def _trace(self) -> Trace:
+        """A journal may end with entries that were never committed. If damaged, it may show more of them."""
+        committed = math.inf if self.mirror else 0 if self.damage or self.start is None else self.start.entry
+        return Trace([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
     def drop_unreadable(self) -> bool:
         """Forget the entries that cannot be read again, as on a failing drive. Returns whether there were any."""
@@ -145,6 +161,7 @@ class _DatabaseFacts(msgspec.Struct):
     time_ms: int
     disk_ids: frozenset[str]
     members: Membership
+    landmarks: tuple[Landmark, ...]
 
 
 def examine(source: Source) -> Source:
@@ -239,6 +256,7 @@ def _read_database(source: Source) -> _DatabaseFacts:
             state_of(rows).state_time_ms,
             frozenset(disk.disk_id.hex() for disk in disks_of(rows)),
             membership(rows) or NO_MEMBERS,
+            applied_landmarks(rows, stored),
         )
 
 

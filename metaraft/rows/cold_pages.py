@@ -13,12 +13,12 @@ from contextlib import suppress
 from math import inf
 from typing import Any
 
-import lmdb
 import trio
 from outcome import Outcome
 
 from cluster.linux import resource
 from metaraft.rows.thread_reader import ThreadReader
+from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 SLOW_S = 0.002
@@ -99,10 +99,10 @@ class ColdPages:
 
 
 class Readers:
-    """Runs functions in read transactions of `env`. Both ways raise lmdb.Error, and the errors of the function."""
+    """Runs functions in read transactions. Both ways raise Corrupt, lmdb.Error, and the function's errors."""
 
-    def __init__(self, env: lmdb.Environment, pages: ColdPages) -> None:
-        self.env = env
+    def __init__(self, tree: Tree, pages: ColdPages) -> None:
+        self.tree = tree
         self.pages = pages
         self._free = trio.Semaphore(THREADS_MAX)
         self._running: set[threading.Lock] = set()
@@ -119,8 +119,9 @@ class Readers:
         if pages.is_large or now < pages.faults_until:  # `is_cold` without its calls
             raise MayBlock
         pages.read_began = now
-        with self.env.begin() as txn:
-            rows = GapVerifyingReader(txn, now + SLOW_S, pages.check_loop)
+        txn, gaps = self.tree.begin()
+        with txn:
+            rows = GapVerifyingReader(txn, gaps, now + SLOW_S, pages.check_loop)
             result = read(rows, *arguments)
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
@@ -156,8 +157,9 @@ class Readers:
         # Taking a reader slot needs a lock, which a paused process could hold forever. An ended transaction keeps its
         # slot, and py-lmdb reuses the last transaction that was dropped.
         del self._ended[-1:]
-        with self.env.begin(buffers=True) as txn:
-            result = self.pages.measured(read, ThreadReader(txn), *arguments)
+        txn, gaps = self.tree.begin()
+        with txn:
+            result = self.pages.measured(read, ThreadReader(txn, gaps), *arguments)
         self._ended.append(txn)
         return result
 
@@ -172,4 +174,4 @@ class Readers:
         with trio.CancelScope(shield=True):
             while self._running:
                 await trio.to_thread.run_sync(self.join)
-        self.env.close()
+        self.tree.env.close()

@@ -12,6 +12,7 @@ import os
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import lmdb
 
@@ -145,7 +146,7 @@ def used_bytes(env: lmdb.Environment) -> int:
     return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
 
 
-def tree_bytes(rows: lmdb.Environment | _Transaction) -> int:
+def tree_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
     """The pages that hold rows, and the two of the header: the size of a compact copy."""
     found = rows.stat()
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
@@ -200,12 +201,13 @@ class LmdbReader:
             yield key, unseal(key, stored)
 
 
-class LmdbRows(LmdbReader):
+class LmdbRows:
     """`Rows` in one LMDB write transaction. `set_hash` is updated with every change."""
 
-    def __init__(self, txn: _Transaction, set_hash: int) -> None:
-        super().__init__(txn)
-        self._put = txn.put
+    def __init__(self, txn: "lmdb.Transaction[Any]", set_hash: int) -> None:
+        reader = LmdbReader(txn)
+        self.get, self.first, self.scan = reader.get, reader.first, reader.scan
+        self._txn, self._get = txn, txn.get
         self._sum = set_hash
         self._summed = 0  # changes that are in the sum
         self.changes: list[tuple[bytes, int]] = []
@@ -225,22 +227,29 @@ class LmdbRows(LmdbReader):
             unseal(key, old)
             by -= row_hash(key, old)
             if len(old) > SHRINK_BYTES_MIN and len(stored) < len(old):
-                self._txn.delete(key)
-        self._put(key, stored)
+                self._pop(key)
+        self._put(key, stored, is_new=old is None)
         self.changes.append((key, by))
 
     def insert(self, key: bytes, value: bytes) -> None:
         stored = seal(key, value)
-        new = self._put(key, stored, overwrite=False)
+        new = self._put(key, stored, is_new=True)
         assert new, "an inserted row is new"
         self.changes.append((key, row_hash(key, stored)))
 
     def delete(self, key: bytes) -> None:
-        old = self._txn.pop(key)
+        old = self._pop(key)
         assert old is not None, "a removed row is there"
         unseal(key, old)
         self.changes.append((key, -row_hash(key, old)))
 
     def note(self, key: bytes, value: bytes) -> None:
         """Write a LOCAL row: these are not in the set hash."""
-        self._put(key, seal(key, value))
+        self._put(key, seal(key, value), is_new=False)
+
+    def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:
+        return self._txn.put(key, stored, overwrite=not is_new)
+
+    def _pop(self, key: bytes) -> bytes | None:
+        stored: bytes | None = self._txn.pop(key)
+        return stored

@@ -4,7 +4,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 
 | kind | key | value |
 |---|---|---|
-| LOCAL | word | state of this member's own file: format, applied index. Not replicated, not in the set hash |
+| LOCAL | word | state of this member's own file: format, applied index, landmarks. Not in the set hash |
 | STATE | | `State`: state time, turn, level, next bucket id |
 | SPACE | space | `Space`: revision, horizon |
 | NAME | bucket name | `Name`: space and bucket id |

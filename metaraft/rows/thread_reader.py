@@ -24,11 +24,16 @@ class _Late(Exception):
     pass
 
 
-class ThreadReader(GapVerifyingReader):
-    """`GapVerifyingReader` in a transaction with `buffers`."""
+def _copy(value: memoryview) -> bytes:
+    if len(value) > _UNLOCKED_BYTES:
+        sha256(value[-_UNLOCKED_BYTES:])
+    return bytes(value)
 
-    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
-        super().__init__(copying(txn))
+
+class ThreadReader(GapVerifyingReader):
+    """`GapVerifyingReader` for a thread."""
+
+    copy = staticmethod(_copy)
 
     def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
         """A page from at most `rows_max` rows, or from as many as the drive returns in time."""
@@ -52,14 +57,8 @@ class ThreadReader(GapVerifyingReader):
 
 
 def copying(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
-    """The reading methods of a transaction with `buffers`, with bytes as their results."""
+    """What a scan needs of a transaction with `buffers`, with bytes as the results."""
     return cast("lmdb.Transaction[bytes]", _Transaction(txn))
-
-
-def _copy(value: memoryview) -> bytes:
-    if len(value) > _UNLOCKED_BYTES:
-        sha256(value[-_UNLOCKED_BYTES:])
-    return bytes(value)
 
 
 class _Transaction:
@@ -76,15 +75,7 @@ class _Transaction:
 class _Cursor:
     def __init__(self, cursor: "lmdb.Cursor[memoryview]") -> None:
         self._cursor = cursor
-        self.set_range, self.first, self.last = cursor.set_range, cursor.first, cursor.last
-        self.next, self.prev = cursor.next, cursor.prev
-
-    def key(self) -> bytes:
-        return bytes(self._cursor.key())
-
-    def item(self) -> tuple[bytes, bytes]:
-        key, value = self._cursor.item()
-        return bytes(key), _copy(value)
+        self.set_range = cursor.set_range
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
         return ((bytes(key), _copy(value)) for key, value in self._cursor)

@@ -1,6 +1,7 @@
 """A member's side of direct reads (`metaraft.direct`): its notice, and the methods that need no step of Raft.
 
 Its database is not offered:
+* before the member has had a leader, because it may be of a fork (`metaraft.server.peer_histories`);
 * while it is larger than `limits.direct_read_bytes_max`;
 * on a file system with a server: a reader would hang with that server, and with it all its other requests;
 * for `SUSPENDED_S` after a reader has died during a read. A corrupt page can do that, and must then meet this member,
@@ -65,16 +66,18 @@ class DirectReads:
         self._bytes_max = limits.direct_read_bytes_max
         self._answer_bytes_max = limits.frame_bytes_max // 2
         self._suspended_until = -inf
+        self._had_leader = False
         self._notice: SharedMemory | None = None
         with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
             self._notice = SharedMemory(NOTICE_BYTES)
 
     def publish(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
         """Renew the notice: before anything is sent, and when more is applied."""
+        self._had_leader = self._had_leader or status.leader is not None
         if self._notice is None:
             return
         now = time.monotonic()
-        offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
+        offered = self._had_leader and now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
         self._notice[:] = self._writer.encode(
             status, applied, unapplied_keys, now, offered=offered, is_large=self._store.pages.is_large
         )
@@ -109,7 +112,7 @@ class DirectReads:
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decoded(_decode_read_at)
         with suppress(TrilithError, OSError):
-            if self._store.applied >= index:
+            if self._had_leader and self._store.applied >= index:
                 return (await self._store.read(self._store.answer, query)).encoded
         return b""
 
@@ -123,7 +126,7 @@ class DirectReads:
         with trio.move_on_after(CATCH_UP_S):
             await ready_loop.applier.wait_applied(index)
         with suppress(TrilithError, OSError):
-            if ready_loop.applier.applied >= index:
+            if self._had_leader and ready_loop.applier.applied >= index:
                 return query and encode((await self._store.read(self._store.answer, query))[:3])
         raise Unavailable("NotDirect", f"this member cannot read the rows of index {index} now")
 

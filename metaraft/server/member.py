@@ -5,6 +5,7 @@
   not: a member whose disk cannot be extended must be replaceable.
 * Each second the leader sends its followers the state time and how far to cut the log, and gets their reports.
 * A member whose rows differ from the others' ends (`StateDiverged`).
+* Only members of the same history exchange messages of Raft (`metaraft.server.peer_histories`).
 """
 
 import os
@@ -29,7 +30,7 @@ from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
-from cluster.rpc.server import Peer, Reply, Request, Responses, Service
+from cluster.rpc.server import Channel, Peer, Reply, Request, Responses, Service
 from cluster.tasks import in_thread, move_on_after_running
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
@@ -49,6 +50,7 @@ from metaraft.protocol.messages import (
     MemberReport,
     MemberStatus,
     Method,
+    decode_history,
     decode_note,
     decode_report,
     encode,
@@ -65,6 +67,7 @@ from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.journal_reserve import JournalReserve
 from metaraft.server.membership_sync import MembershipSync
+from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.proposals import not_leader
 from metaraft.server.reads import check_size
 from metaraft.server.ready_loop import STALLED_S, ReadyLoop
@@ -147,9 +150,8 @@ class Member:
         self._draining = False
         self._prefetching = 0
         self._admission: _Admission | None = None
-        self._connections = MemberChannels(config, me, lambda slot, up: self.ready_loop.peer_changed(slot, up))  # noqa: PLW0108 - `run` creates the loop
+        self._connections = MemberChannels(config, me, self._on_connection, self._compare_history)
         self._channels = self._connections.by_slot
-        self._scrubbed_ms = 0
         self._divergence = DivergenceDetector(node.slot, [member.slot for member in config.member])
         self.journal = open_journal(
             journal_directory(config, node),
@@ -178,8 +180,21 @@ class Member:
         self._refusals: dict[str, bool] = {}
         self._preallocate()
         self._backups = Backups(self.store, self._directory, node.name, config, self._callers)
+        self._histories = PeerHistories(
+            node.slot,
+            self.journal,
+            self.store,
+            status=lambda: self.ready_loop.status,
+            on_change=lambda slot, up: self.ready_loop.peer_changed(slot, up),  # noqa: PLW0108 - `run` creates the loop
+        )
         self._membership_sync = MembershipSync(
-            config, node, self.journal.incarnation, self.store, self._connections, callers=self._callers
+            config,
+            node,
+            self.journal.incarnation,
+            self.store,
+            self._connections,
+            callers=self._callers,
+            histories=self._histories,
         )
         self._snapshots = SnapshotServer(
             self.store,
@@ -210,7 +225,7 @@ class Member:
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled; started with its address. Raises (in groups) DiskFailed, BrokenInvariant, LostEntries,
-        StateDiverged, SlotLost; RestartToInstall: a snapshot of the database is to be installed."""
+        StateDiverged, IsFork, SlotLost; RestartToInstall: a snapshot of the database is to be installed."""
         config, node = self._config, self._node
         with failing_disk():  # a journal and a database that do not match count as a bad disk
             core = Core(
@@ -257,6 +272,7 @@ class Member:
                     Method.COMMIT: self._commit,
                     Method.READ: self._read,
                     Method.INDEX: self._index,
+                    Method.HISTORY: self._history,
                     Method.NOTICE: partial(self._direct.send_notice, self.ready_loop),
                     Method.FIND: partial(self._direct.find, self.ready_loop),
                     **self._membership_sync.handlers(self.ready_loop),
@@ -307,7 +323,7 @@ class Member:
         return status.leader is not None and status.membership.votes(self._node.slot, self.journal.incarnation)
 
     def _note_scrub(self) -> None:
-        self._scrubbed_ms = wall_ms()
+        self.store.verified_ms = wall_ms()
 
     async def drain(self, seconds: float) -> None:
         """Accept no more commands, wait `seconds` at most for the pending ones, and complete the mirror."""
@@ -318,8 +334,18 @@ class Member:
 
     # ---- between members
 
+    def _on_connection(self, slot: int, is_up: bool) -> None:
+        if not is_up:
+            self._histories.disconnected(slot)
+
+    async def _compare_history(self, slot: int, channel: Channel) -> None:
+        await self._histories.follow(slot, channel)
+
+    def _history(self, request: Request, reply: Reply) -> None:
+        reply.ok(self._histories.respond(self._callers.slot(request), request.decoded(decode_history)))
+
     def _send(self, slot: int, message: Message) -> None:
-        if (channel := self._channels.get(slot)) is None:
+        if (channel := self._channels.get(slot)) is None or not self._histories.may_send(slot, message):
             return
         body = encode_message(self.journal.incarnation, message)
         if type(message) is not SlowSync:
@@ -391,6 +417,8 @@ class Member:
                     channel.post_nowait(Method.NOTE, note)
             elif status.leader is not None and status.leader in self._channels:
                 self._channels[status.leader].post_nowait(Method.REPORT, encode(report))
+            self._histories.require_majority()
+            self.store.acknowledged = max(self.store.acknowledged, self._retention.safe_cut)
             if (difference := self._divergence.verdict()) is not None:
                 if difference.certain:
                     quarantine(store_directory(self._config, self._node), difference.text)
@@ -628,7 +656,7 @@ class Member:
                 differing=self._divergence.differing() if self.ready_loop.leads else {},
                 rows=facts.rows,
                 walk_rows=self.store.scrub.rows,
-                walked_ms=self._scrubbed_ms,
+                walked_ms=self.store.verified_ms,
                 level_max=self._reports.level_max if self.ready_loop.leads else 0,
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
@@ -643,5 +671,7 @@ class Member:
                 database_bytes=self.store.tree_bytes,
                 map_bytes=self.store.map_bytes,
                 log_end=LogEnd(self.journal.incarnation, self.journal.last_term, self.journal.last_index),
+                forks=self._histories.forks,
+                is_set_back=self._histories.is_set_back,
             )
         )

@@ -50,6 +50,7 @@ from metaraft.raft.membership import (
     ReplaceVoter,
     is_incarnation,
 )
+from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
 
@@ -81,7 +82,9 @@ class MembershipSync:
         channels: MemberChannels,
         *,
         callers: PeerAuthorizer,
+        histories: PeerHistories,
     ) -> None:
+        self._histories = histories
         self._callers = callers
         self._config = config
         self._node = node
@@ -156,7 +159,7 @@ class MembershipSync:
             await doze(ASK_S)
 
     async def _check_at_another(self) -> SlotLost | None:
-        connected = [channel for _, channel in sorted(self._channels.by_slot.items()) if channel.connected]
+        connected = [one for slot, one in sorted(self._channels.by_slot.items()) if self._histories.is_admitted(slot)]
         if not connected:
             return None
         self._calls += 1
@@ -185,6 +188,7 @@ class MembershipSync:
                 slow_sync_s=ready_loop.slow_sync_s,
                 is_idle=is_idle(),
                 is_large=self._store.pages.is_large and self._store.tree_bytes > LARGE_DATABASE_BYTES_MIN,
+                may_be_fork=self._histories.may_be_fork,
             )
             reply.ok(encode(answer))
 

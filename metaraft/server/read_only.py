@@ -36,6 +36,7 @@ from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberStatus, Method, decode_status, encode
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.rows.lmdb import DATA_FILE, errors, open_file
+from metaraft.rows.tree import Tree
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.proposals import not_leader
 from metaraft.server.reads import Reads, check_size
@@ -111,7 +112,7 @@ class ReadOnlyMember:
             opened.callback(journal.close)
             with errors(store):
                 env = opened.enter_context(closing(open_file(store / DATA_FILE, readahead=False)))
-                self._rows = Preview(env, store, config.limits, initial_membership(config))
+                self._rows = Preview(Tree(env), store, config.limits, initial_membership(config))
                 check_cluster(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
             self._is_whole = journal.first_index - 1 <= applied <= journal.last_index

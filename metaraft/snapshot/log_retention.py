@@ -64,7 +64,8 @@ class LogRetention:
     def __init__(self) -> None:
         self.needed_from = 0
         """No member that can catch up by the log lacks an earlier entry."""
-        self._safe_cut = 0
+        self.safe_cut = 0
+        """All members have acknowledged the entries up to this one."""
         self._holds: dict[int, _Hold] = {}
 
     @property
@@ -74,9 +75,9 @@ class LogRetention:
 
     def cut_below(self, journal: Journal, allowance: Allowance, mirrored: int) -> int:
         """The index from which others need this log. The member's mirror has the entries up to `mirrored`."""
-        needed = max(self._safe_cut, self.needed_from)
+        needed = max(self.safe_cut, self.needed_from)
         below = max(
-            min(self._safe_cut, mirrored),
+            min(self.safe_cut, mirrored),
             min(needed, journal.tail_from(allowance.tail)),
             journal.tail_from(allowance.absent),
         )
@@ -84,13 +85,13 @@ class LogRetention:
 
     def follow(self, note: LeaderNote, now: float) -> None:
         """Take over the leader's decisions."""
-        self._safe_cut, self.needed_from = max(self._safe_cut, note.safe_cut), note.needed_from
+        self.safe_cut, self.needed_from = max(self.safe_cut, note.safe_cut), note.needed_from
         self._holds = {slot: _Hold(index, now + KEEP_S) for slot, index in note.retained.items()}
 
     def lead(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
         """Hold and release, as the leader whose log begins at `first_index`. `lags` has the slots that respond, and how
         many entries each lacks."""
-        self._safe_cut = max(self._safe_cut, status.safe_cut)
+        self.safe_cut = max(self.safe_cut, status.safe_cut)
         matches = [match for slot, match in status.match.items() if slot not in status.needs_snapshot]
         self.needed_from = min([status.commit, *matches])
         for slot, hold in list(self._holds.items()):

@@ -30,6 +30,7 @@ from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import HashPoint
 from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
+from metaraft.raft.history import Landmark, with_entry
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
 from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
@@ -48,7 +49,8 @@ from metaraft.rows.lmdb import (
 )
 from metaraft.rows.lock_table import create_lock_table, linked_folder
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
-from metaraft.rows.verified_gaps import GapVerifyingReader
+from metaraft.rows.tree import Gaps, Tree
+from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
@@ -64,6 +66,10 @@ from metaraft.storage.scrub import Scrub
 
 _NO_END = 1 << 62
 _READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of mdb_reader_list: pid, thread, transaction
+
+VERIFIED_S = 0.05
+"""For so long, writes rely on an earlier verification of their pages. Each commit rewrites the same few pages, and
+would otherwise verify them again (chosen: tens of commits, and too short for a page to leave the memory)."""
 
 ORIGIN_INDEX = 2
 """The last entry that a database made from an `Origin` stands for. No log contains its rows, so no log may start at
@@ -97,11 +103,12 @@ _encode = msgspec.msgpack.Encoder().encode
 class _Open(msgspec.Struct):
     """A write transaction, its rows, and the last entry in it."""
 
-    txn: "lmdb.Transaction[bytes]"
+    txn: "lmdb.Transaction[memoryview]"
     rows: LmdbRows
     applied: int
     term: int
     points: list[HashPoint]
+    landmarks: tuple[Landmark, ...]
 
 
 class _CurrentRows:
@@ -134,6 +141,9 @@ class Store:
         self._directory = directory
         self._first_seats = initial_membership
         self._env = env
+        self._tree = tree = Tree(env)
+        self._gaps: Gaps | None = None  # of the writes
+        self._gaps_until = 0.0
         self._lock = lock
         self._thread = DriveThread()
         self._limits = limits
@@ -142,7 +152,7 @@ class Store:
         self._cached_bytes_max = cached_bytes_max()
         self._has_new_members = True
         self.pages = ColdPages()
-        self.readers = Readers(env, self.pages)
+        self.readers = Readers(tree, self.pages)
         self.map_bytes = int(env.info()["map_size"])
         """Less than `limits.map_bytes` if the process lacks the address space."""
         self.is_map_full = False
@@ -156,16 +166,25 @@ class Store:
         applied = self._load_machine()
         self.applied = applied.index
         """Index of the last entry whose effects are visible to readers."""
+        self._term = applied.term
+        self.acknowledged = applied.acknowledged
+        """An entry that all voters have once had. The member raises it, and each commit stores it."""
+        self.verified_ms = applied.verified_ms
+        """The wall clock time at which a scrub has last ended, or 0. Each commit stores it too."""
+        with self.reader() as rows:
+            self._cluster_id = inspect.read_stored(rows, directory).cluster_id
+            self.landmarks = inspect.read_landmarks(rows, self._cluster_id)
+            """Some applied entries, by which a fork is recognized (`metaraft.raft.history`)."""
         self.points: tuple[HashPoint, ...] = ()
         """The newest points, to be compared with those of other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
-        self.scrub = Scrub(env, self._read_ahead, directory, self.applied, self._set_hash)
+        self.scrub = Scrub(tree, self._read_ahead, directory, self.applied, self._set_hash)
         self._publish()
 
     def _load_machine(self) -> Applied:
         """Create the state machine from the rows as they were last committed."""
-        with errors(self._directory), self._env.begin(write=True) as txn:
-            rows = LmdbRows(txn, 0)
+        with errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
+            rows = GapVerifyingRows(txn, 0, Gaps(self._tree, self._tree.root(txn.id() - 1)))
             applied = inspect.read_applied(rows)
             self._rows = _CurrentRows(rows)
             self._machine = Machine(self._rows)
@@ -274,11 +293,12 @@ class Store:
         """Exchange files with a database that has equal rows, while neither applies. `other` is then only to be closed,
         once `has_scans` is false. Blocking."""
         self._env, other._env = other._env, self._env
-        self.readers.env = self._env
+        self._tree, other._tree, self._gaps = other._tree, self._tree, None
+        self.readers.tree = self._tree
         self.readers.join()
         self.lock_table, other.lock_table = other.lock_table, self.lock_table
         self._read_ahead, self._room_end, self.map_bytes = other._read_ahead, other._room_end, other.map_bytes
-        self.scrub.continue_in(self._env, self._read_ahead)
+        self.scrub.continue_in(self._tree, self._read_ahead)
         self._publish()
 
     @property
@@ -287,11 +307,11 @@ class Store:
         return bool(self._scans)
 
     @contextlib.contextmanager
-    def _scan(self) -> Iterator[tuple[lmdb.Environment, "lmdb.Transaction[bytes]"]]:
+    def _scan(self) -> Iterator[Tree]:
         self._scans.append(None)
         try:
-            with errors(self._directory), (env := self._env).begin() as txn:
-                yield env, txn
+            with errors(self._directory):
+                yield self._tree
         finally:
             self._scans.pop()
 
@@ -329,6 +349,7 @@ class Store:
         if entry.index <= begun.applied:
             return results
         assert entry.index == begun.applied + 1, "entries are applied in order, without a gap"
+        begun.landmarks = with_entry(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
             results = self._machine.apply(entry.batch)
@@ -356,7 +377,7 @@ class Store:
             self._thread.call(begin)
         return self._thread
 
-    def _abort(self, txn: "lmdb.Transaction[bytes]") -> None:
+    def _abort(self, txn: "lmdb.Transaction[memoryview]") -> None:
         if self._is_in_thread:
             self._thread.call(txn.abort)
         else:
@@ -365,10 +386,14 @@ class Store:
     def _begin(self) -> _Open:
         self._is_in_thread = False
         self._applied_at = time.monotonic()
-        txn = self._env.begin(write=True)
-        rows = LmdbRows(txn, self._set_hash)
+        root = self._tree.root(self._env.info()["last_txnid"])
+        if self._gaps is None or self._applied_at > self._gaps_until:
+            self._gaps, self._gaps_until = Gaps(self._tree, root), self._applied_at + VERIFIED_S
+        self._gaps.continue_at(root)
+        txn = self._env.begin(write=True, buffers=True)
+        rows = GapVerifyingRows(txn, self._set_hash, self._gaps)
         self._rows.bind(rows)
-        return _Open(txn, rows, self.applied, 0, [])
+        return _Open(txn, rows, self.applied, self._term, [], self.landmarks)
 
     def commit(self) -> None:
         """Commit what `execute` began. Blocking. Raises Corrupt (StoreRot), OSError: as `execute`."""
@@ -378,12 +403,15 @@ class Store:
             try:
                 if done.applied != self.applied:
                     self._machine.flush()
-                    _note_applied(done.rows, done.applied, done.term)
+                    notes = min(self.acknowledged, done.applied), self.verified_ms
+                    _note_applied(done.rows, done.applied, done.term, *notes)
+                if done.landmarks is not self.landmarks:
+                    done.rows.note(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
             except BaseException:
                 done.txn.abort()
                 raise
             self.scrub.commit(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
-        self._set_hash = done.rows.set_hash
+        self._set_hash, self._term, self.landmarks = done.rows.set_hash, done.term, done.landmarks
         self.points = (*self.points, *done.points)[-POINTS_REPORTED:]
         self._publish()
         self.applied = done.applied
@@ -407,8 +435,8 @@ class Store:
     def run_query(self, ask: bytes) -> Answer:
         """Run an encoded `QueryRequest` in one read transaction. Blocking, but it never waits for `apply`.
         Raises Refused (BadQuery), Corrupt (RowRot, StoreRot), OSError."""
-        with errors(self._directory), self._env.begin() as txn:
-            return self.answer(GapVerifyingReader(txn), ask)
+        with self.reader() as rows:
+            return self.answer(rows, ask)
 
     def run_query_nowait(self, ask: bytes) -> Answer:
         """As `run_query`, for the event loop. Also raises MayBlock."""
@@ -430,7 +458,7 @@ class Store:
 
     def preview(self) -> Preview:
         """What is applied, to be continued in memory. The caller closes it. Raises Corrupt, OSError."""
-        preview = Preview(self._env, self._directory, self._limits, self._first_seats)
+        preview = Preview(self._tree, self._directory, self._limits, self._first_seats)
         self._scans.append(None)
         preview.on_close = self._scans.pop
         return preview
@@ -438,8 +466,10 @@ class Store:
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:
         """The current rows, in a read transaction that lasts as long as the context; keep it short."""
-        with self._scan() as (_, txn):
-            yield LmdbReader(txn)
+        with self._scan() as tree:
+            txn, gaps = tree.begin()
+            with txn:
+                yield GapVerifyingReader(txn, gaps)
 
     def release_dead_readers(self) -> bool:
         """Free the reader slots of processes that no longer exist; returns whether one was in a transaction."""
@@ -482,7 +512,7 @@ class Store:
     def facts(self) -> StoreFacts:
         """The current state. Cheap."""
         with errors(self._directory):
-            rows = self._env.stat()["entries"]
+            rows = self._env.stat()["entries"] - bool(self.landmarks)  # as a member of an earlier release counts
         return StoreFacts(
             applied=self.applied,
             state_time_ms=self.state_time_ms,
@@ -501,8 +531,8 @@ class Store:
     @contextlib.contextmanager
     def frozen(self) -> Iterator[FrozenDatabase]:
         """What is applied, to be copied. Other threads may apply and query meanwhile. Raises Corrupt, OSError."""
-        with self._scan() as (env, txn), self._read_ahead:
-            yield FrozenDatabase(env, txn, self._directory, self._limits)
+        with self._scan() as tree, tree.env.begin() as txn, self._read_ahead:
+            yield FrozenDatabase(tree.env, txn, self._directory, self._limits)
 
 
 def _first_rows(
@@ -527,5 +557,5 @@ def _restore_length(directory: Path, env: lmdb.Environment) -> None:
         os.truncate(directory / DATA_FILE, size)
 
 
-def _note_applied(rows: LmdbRows, index: int, term: int) -> None:
-    rows.note(APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term)))
+def _note_applied(rows: LmdbRows, index: int, term: int, *notes: int) -> None:
+    rows.note(APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term, *notes)))

@@ -6,11 +6,13 @@ import lmdb
 import msgspec
 
 from cluster.errors import Corrupt, Refused
+from metaraft.raft.history import Landmark
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import LmdbReader, checked_rows
 from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, Reader
 
 FORMAT_KEY = bytes([Kind.LOCAL]) + b"format"
+LANDMARKS_KEY = bytes([Kind.LOCAL]) + b"landmarks"
 
 
 class Format(msgspec.Struct, frozen=True, array_like=True):
@@ -19,9 +21,13 @@ class Format(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
+    """The last entry applied. All voters once had the entry `acknowledged`. A scrub last ended at `verified_ms`."""
+
     index: int
     set_hash: bytes
     term: int = 0
+    acknowledged: int = 0
+    verified_ms: int = 0
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -43,6 +49,7 @@ class ScrubResult(msgspec.Struct, frozen=True):
 
 _decode_format = msgspec.msgpack.Decoder(Format).decode
 _decode_applied = msgspec.msgpack.Decoder(Applied).decode
+_decode_landmarks = msgspec.msgpack.Decoder(tuple[str, tuple[Landmark, ...]]).decode
 
 
 def read_stored(rows: Reader, name: object) -> Stored:
@@ -71,6 +78,18 @@ def read_applied(rows: Reader) -> Applied:
     if row is None:
         raise Corrupt("RowRot", "the row of the applied index is missing")
     return _decode_applied(row)
+
+
+def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
+    """The stored landmarks. A restored cluster begins a new history, so those of another cluster do not count. Raises
+    Corrupt (RowRot)."""
+    owner, landmarks = _decode_landmarks(row) if (row := rows.get(LANDMARKS_KEY)) else ("", ())
+    return landmarks if owner == cluster_id else ()
+
+
+def applied_landmarks(rows: Reader, stored: Stored) -> tuple[Landmark, ...]:
+    """The stored landmarks, and the last entry applied. Raises Corrupt (RowRot)."""
+    return (*read_landmarks(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
 def walk_rows(

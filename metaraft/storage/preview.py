@@ -19,6 +19,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, tree_bytes
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import APPLIED_KEY, Reader
+from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.state.machine import Machine, membership
 from metaraft.storage.inspect import Applied, Stored, hash_bytes, read_applied, read_stored
@@ -27,16 +28,16 @@ from metaraft.storage.inspect import Applied, Stored, hash_bytes, read_applied, 
 class Preview:
     """One read transaction, and the entries up to `applied` on top of it. Methods raise Corrupt, OSError."""
 
-    def __init__(self, env: lmdb.Environment, directory: Path, limits: Limits, initial_membership: Membership) -> None:
+    def __init__(self, tree: Tree, directory: Path, limits: Limits, initial_membership: Membership) -> None:
         self.on_close: Callable[[], None] = lambda: None
-        self._env = env
+        self._env = tree.env
         self._map_bytes = limits.map_bytes
         self._directory = directory
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
         with errors(directory):
-            self._txn = env.begin()
-            self.rows = _ChangedRows(GapVerifyingReader(self._txn))
+            self._txn, gaps = tree.begin()
+            self.rows = _ChangedRows(GapVerifyingReader(self._txn, gaps))
             stored = read_applied(self.rows)
             self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)

@@ -5,8 +5,8 @@
 * The sum stays exact while writes go on. Each commit reports the rows that it changed and by how much the set hash; a
   change below the place that the scrub has reached is added to its sum, and so is one up to the end of the piece that
   was being read. So at the end the sum is the set hash of the rows as they are then, whenever each was read.
-* Each finding ends the member: a row that does not match its checksum, a row that is not found by its key, or a sum
-  that differs from the stored set hash. Only the last reveals a missing row, or one altered with a valid checksum.
+* Each finding ends the member: a row that does not match its checksum, a row that is not found by its key, a damaged
+  page, or a sum that differs from the stored set hash. Only the last reveals a page that has an earlier content.
 """
 
 import threading
@@ -20,6 +20,7 @@ from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import checked_rows, errors
 from metaraft.rows.schema import Kind
 from metaraft.rows.thread_reader import copying
+from metaraft.rows.tree import END, Tree
 from metaraft.storage.applier import failing_disk
 from metaraft.storage.inspect import hash_bytes, wrong_set_hash
 from metaraft.storage.read_ahead import ReadAhead
@@ -74,8 +75,8 @@ class Tally:
 class Scrub:
     """The scrubs of one database, one after the other. The writer calls `commit`; one other thread calls `piece`."""
 
-    def __init__(self, env: lmdb.Environment, read_ahead: ReadAhead, path: object, index: int, set_hash: int) -> None:
-        self._env = env
+    def __init__(self, tree: Tree, read_ahead: ReadAhead, path: object, index: int, set_hash: int) -> None:
+        self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
         self._lock = threading.Lock()  # held while a transaction becomes visible, or a piece begins or ends
@@ -96,20 +97,21 @@ class Scrub:
             self._index, self._set_hash = index, set_hash
             self._tally.changed(changes)
 
-    def continue_in(self, env: lmdb.Environment, read_ahead: ReadAhead) -> None:
+    def continue_in(self, tree: Tree, read_ahead: ReadAhead) -> None:
         """Read the next pieces from a database with equal rows. Blocks until the present piece has ended."""
         with self._reading:
-            self._env, self._read_ahead = env, read_ahead
+            self._tree, self._read_ahead = tree, read_ahead
 
     def piece(self, seconds: float) -> bool:
         """Read on for so long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
         until = time.perf_counter() + seconds
         with self._reading, errors(self._path):
             with self._lock:
-                txn = self._env.begin(buffers=True)
+                txn, gaps = self._tree.begin()
                 self._tally.begin_piece()
             with txn, self._read_ahead:
                 place, rows, total = _read(copying(txn), self._tally.place, until)
+                gaps.verify(self._tally.place, place or END)
         with self._lock:
             self._tally.end_piece(place or b"\xff", rows, total)
             if place is not None:

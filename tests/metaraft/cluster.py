@@ -25,6 +25,7 @@ from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.server.membership_sync import SlotLost
+from metaraft.server.peer_histories import IsFork
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.storage.member_folder import prepare
 from tests.folders import short_folder
@@ -137,6 +138,8 @@ class Members:
         """Slots that ended to install a snapshot, once for each time; they restart at once."""
         self.retired: list[int] = []
         """Slots that ended because their incarnation was replaced."""
+        self.forks: list[int] = []
+        """Slots that ended because a majority has another history."""
         self._nursery = nursery
         self._scopes: dict[int, trio.CancelScope] = {}
         self._ended: dict[int, trio.Event] = {}
@@ -176,6 +179,8 @@ class Members:
             again = True
         except* SlotLost:
             self.retired.append(slot)
+        except* IsFork:
+            self.forks.append(slot)
         finally:
             self.running.pop(slot, None)
             member.close()

@@ -138,7 +138,8 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     for title, lines in sections.items():
         if lines:
             click.echo("\n  ".join((title, *map(shown, lines))))
-    for line in (*_nodes(facts, stopped, in_full=in_full), *_backups(facts), *_layout(facts), *needed_hosts(facts)):
+    nodes = _nodes(facts, stopped, in_full=in_full)
+    for line in (*nodes, *_verification(facts), *_backups(facts), *_layout(facts), *needed_hosts(facts)):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
         click.echo("processes of this host:")
@@ -193,6 +194,13 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
             host = f" on {service.host}" if service.host else ""
             share = f" {service.slices} of {SLICES} slices " if 0 < (service.slices or 0) < SLICES else ""
             yield f"  {service.name:<10} {service.state:<10}{share}{host}".rstrip()
+
+
+def _verification(facts: StatusFacts) -> Iterator[str]:
+    """When the metadata was last verified, on the running member for which that is longest ago."""
+    if times_ms := [one.walked_ms for one in facts.members if one.up]:
+        local_time = f"{datetime.fromtimestamp(min(times_ms) / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}"
+        yield f"metadata: last verified {local_time}" if min(times_ms) else "metadata: the first verification runs"
 
 
 def _backups(facts: StatusFacts) -> Iterator[str]:

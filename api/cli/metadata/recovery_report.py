@@ -131,6 +131,8 @@ def _source(one: Source, findings: Findings) -> dict[str, str]:
     state = findings.state.snapshot
     if one.cluster_id not in ("", state.cluster_id):
         note = f"not used; --from {one.cluster_id} chooses it"
+    elif one.is_fork:
+        note = "not used: it has another history than the others; --from and its path choose it"
     else:
         note = "damaged" if one.damage else ("the newest" if one.end == Position(state.term, state.index) else "")
     path = findings.backup if one.kind == "backup" else one.path
@@ -162,7 +164,7 @@ def _damage(findings: Findings) -> Iterator[str]:
 
 def _lost_changes(findings: Findings) -> Iterator[str]:
     state = findings.state.snapshot
-    own = [one for one in findings.found.sources if one.cluster_id == state.cluster_id]
+    own = [one for one in findings.found.sources if one.cluster_id == state.cluster_id and not one.is_fork]
     newest = [one for one in own if one.end == Position(state.term, state.index)]
     kinds = {one.kind for one in newest}
     latest = max(own, key=lambda one: one.end).members

@@ -8,7 +8,7 @@ import msgspec
 from api.http.counters import Row
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import Report, Survey, listed
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
@@ -69,8 +69,9 @@ def read(survey: Survey, report: Report) -> None:
         who = "the member has no" if len(facts.members) == 1 else "too few members have"
         report.add("unavailable", f"{who} room, so changes that need space are refused")
     differing = {slot for one in survey.members for slot in one.differing}
+    forks = _report_histories(survey, report)
     for member, own in zip(facts.members, survey.members, strict=True):
-        if member.name not in survey.covered:
+        if member.name not in survey.covered and member.slot not in forks:
             _report_member(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
         if member.catch_up is not None:
             text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
@@ -88,6 +89,31 @@ def read(survey: Survey, report: Report) -> None:
     report.measure(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")
     roles = [(one.name, one.role) for one in facts.members]
     report.measure_states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
+
+
+def _report_histories(survey: Survey, report: Report) -> set[int]:
+    """Report the members that are from a fork or were set back. Returns the slots that are certainly from a fork."""
+    members = {one.slot: one for one in survey.facts.members}
+    rivals = {slot: [one.name for one in survey.members if slot in one.forks] for slot in members}
+    forks = {slot for slot, names in rivals.items() if 2 * len(names) > len(members) or survey.facts.leader in names}
+    for slot in sorted(forks):
+        name = members[slot].name
+        text = f"{name} is from a copy of this cluster that has run on its own, so it is not used"
+        if name not in survey.covered:
+            report.add("degraded", text, "member", "replace", name, host=members[slot].host, node=name)
+    if not forks and (names := [members[slot].name for slot in members if rivals[slot] and members[slot].up]):
+        text = (
+            f"{listed(names)} have different histories, because a copy of this cluster has run on its own, and no side "
+            "has the majority: start the other members, or stop the copy's"
+        )
+        report.add("degraded", text)
+    for one in survey.members:
+        if one.is_set_back:
+            text = (
+                f"{one.name} was set back to an older state; until it has caught up, it votes only if all members run"
+            )
+            report.add("degraded", text, host=members[one.slot].host, node=one.name, passing=True)
+    return forks
 
 
 def _lacks_room(survey: Survey) -> bool:

@@ -123,7 +123,7 @@ class Drive:
         for one in (folder, attic):
             one.mkdir(parents=True)
         self.inode(str(folder)).touch()
-        self._attic = self.inode(str(attic))
+        self._shelf, self._attic = attic, self.inode(str(attic))
 
     def inode(self, path: str) -> Inode:
         """Raises OSError."""
@@ -232,10 +232,21 @@ class Drive:
 
     def erase(self) -> None:
         """Put an empty drive in the place of this one. Open files stay usable."""
-        posix.rename(self.folder, self._in_attic().text, dst_dir_fd=self._attic.fd)
-        posix.mkdir(self.folder)
+        posix.mkdir(empty := self._shelf / self._in_attic().text)
+        self.exchange(empty)
+
+    def copy(self) -> Path:
+        """Copy what the drive shows at this moment, for `exchange`."""
+        _copy_tree(self.folder, copy := self._shelf / self._in_attic().text)
+        return copy
+
+    def exchange(self, other: Path) -> Path:
+        """Put another content in the place of this drive's, and return where that is kept. Open files stay usable."""
+        posix.rename(self.folder, former := self._shelf / self._in_attic().text)
+        posix.rename(other, self.folder)
         self.inode(str(self.folder)).touch()
         self._moves = []
+        return former
 
     def _keep(self, is_chosen: Callable[[_Move], bool]) -> None:
         """Make some moves durable, and the earlier moves that they build on."""
@@ -264,6 +275,24 @@ class Drive:
 
     def _in_attic(self) -> Name:
         return Name(self._attic, str(next(self._numbers)))
+
+
+def _copy_tree(source: Path, target: Path) -> None:
+    """As `cp -a`, past the simulated calls. Sockets are left out."""
+    found = posix.lstat(source)
+    if stat.S_ISLNK(found.st_mode):
+        posix.symlink(posix.readlink(source), target)
+    elif stat.S_ISDIR(found.st_mode):
+        posix.mkdir(target, stat.S_IMODE(found.st_mode))
+        for name in sorted(posix.listdir(source)):
+            _copy_tree(source / name, target / name)
+    elif stat.S_ISREG(found.st_mode):
+        files = posix.open(target, posix.O_WRONLY | posix.O_CREAT, found.st_mode), posix.open(source, posix.O_RDONLY)
+        posix.sendfile(*files, 0, found.st_size)
+        for file in files:
+            posix.close(file)
+    if not stat.S_ISLNK(found.st_mode) and not stat.S_ISSOCK(found.st_mode):
+        posix.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
 def _rename(source: Name, target: Name) -> None:

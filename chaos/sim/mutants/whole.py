@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 from api.backup import saved, stores
 from api.cli.hosts import newcomer
+from api.cli.local.folders import forks
 from api.data.replica_reader import Sink
 from api.data.stripe_reader import StripeReader
 from api.data.stripe_sources import Window
@@ -32,6 +33,8 @@ from metaraft.journal.journal import Journal
 from metaraft.mirror.effects import effect_of
 from metaraft.mirror.writer import Writer
 from metaraft.raft.messages import VoteResponse
+from metaraft.rows.tree import Gaps
+from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 
 
@@ -190,3 +193,20 @@ def _(original: Any, *arguments: Any) -> Any:
 async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> Any:
     """the sweep compares with <= in place of <, so it never frees a surplus replica of a referenced chunk"""
     return await original(self, {chunk_id: (copies + 1, holders) for chunk_id, (copies, holders) in needed.items()})
+
+
+@_mutant("takes a fork's folder for its own", forks, "knows", "forks", "four-drives forked-copy rotated-key encrypted")
+def _(*_: Any) -> bool:
+    """the folder with the latest time decides the keys of a server, also if it is from a copy that has run"""
+    return True
+
+
+@_mutant("lets a fork take part in Raft", PeerHistories, "_contradicts", "forks", "three-hosts forked-copy")
+def _(*_: Any) -> bool:
+    """a member exchanges votes and entries with one from a copy that has run"""
+    return False
+
+
+@_mutant("believes a damaged page", Gaps, "verify", "corruption", "one-folder damaged-page")
+def _(*_: Any) -> None:
+    """a read does not verify the pages between two rows, so a row beyond a damaged count seems to be absent"""

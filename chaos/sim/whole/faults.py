@@ -5,13 +5,15 @@ excuses the loss of an acknowledged write.
 """
 
 import math
+import mmap
 import posix
 import signal
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import permutations
 from math import inf
+from pathlib import Path
 from random import Random
 
 from api.extras import sizing
@@ -21,6 +23,7 @@ from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace
 from chaos.sim.whole.cluster import Cluster, Server
+from chaos.sim.whole.copies import run_fork
 from chaos.sim.whole.kept_objects import KeptObjects
 from chaos.sim.whole.transcript import name_of
 from chaos.sim.whole.votes import Votes
@@ -28,8 +31,12 @@ from chunkd.store.contents import Replica, replicas
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
 from cluster.limits import KIB, MIB
+from metaraft.recovery.salvage.pages import Pages
 from metaraft.rows.cold_pages import ColdPages
+from metaraft.rows.tree import BRANCH, HEADER
 from metaraft.server import compaction
+from metaraft.storage import quarantine
+from metaraft.storage.stamp import database_of
 
 
 class Faults:
@@ -42,6 +49,39 @@ class Faults:
         self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
         self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind != "cut-first-start"]
         self._kept, self._votes = kept, Votes(cluster.transcript)
+        self._copies: dict[str, dict[Drive, Path]] = {}  # by the kind of fault
+        self._has_fork = False
+
+    def prepare(self) -> bool:
+        """Make the copies that faults need, before any client writes. Returns whether the cluster has restarted."""
+        if self.older_copy in self._kinds:
+            self._copies["older copy"] = {drive: drive.copy() for drive in self._weak_drives}
+            # A member can tell that it was set back only if another has stored that it had more.
+            for number in range(2):
+                self._servers[0].run("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
+                WORLD.sleep(4)
+        if self.forked_copy in self._kinds:
+            self._copies["forked copy"] = run_fork(self._cluster, self._weak_drives, self._rng)
+            self._votes.forget()
+        return self.forked_copy in self._kinds
+
+    def follow_advice(self, reasons: str) -> None:
+        """Do what the status or a log asks of the operator after the weak drives have lost their data."""
+        server, drive = self._weak, self._weak_drives[0]
+        is_named = "has run on its own" in reasons
+        self._has_fork &= not is_named
+        if is_named and len(self._servers) == 1:
+            self._without_power("fork moved away", [server], [drive])
+        elif len(self._servers) > 1 and server.is_damaged:
+            for member in filter(_is_in_use, server.folder.glob("meta-*/")):
+                if is_named or quarantine.is_quarantined(member / "store"):
+                    code, output = server.run("member", "replace", member.name, "--yes", "--dir", server.folder)
+                    self._cluster.transcript.note(f"member replace ends with {code}: {output.decode()[-300:]}")
+
+    @property
+    def unnamed_fork(self) -> str:
+        """A sentence if the status has not named the fork that a fault has put in."""
+        return "the status does not name the fork" * self._has_fork
 
     def inject(self, seconds: float) -> None:
         """Begin faults for this long, and wait for the end of all."""
@@ -193,13 +233,16 @@ class Faults:
         self._busy_server()
         self._without_power("power cut of all hosts", self._servers)
 
-    def _without_power(self, kind: str, servers: Sequence[Server], erased: Sequence[Drive] = ()) -> None:
+    def _without_power(
+        self, kind: str, servers: Sequence[Server], replaced: Sequence[Drive] = (), copies: Mapping[Drive, Path] = {}
+    ) -> None:
+        """The `replaced` drives return with their `copies`, or else empty."""
         if servers := [server for server in servers if server.host.is_on]:
-            self._note(kind, _names(erased) or ", ".join(server.host.name for server in servers))
+            self._note(kind, _names(replaced) or ", ".join(server.host.name for server in servers))
         for server in servers:
             server.cut_power()
-        for drive in erased:
-            drive.erase()
+        for drive in replaced:
+            drive.exchange(copies[drive]) if copies else drive.erase()
         for server in self._rng.sample(servers, len(servers)):
             WORLD.sleep(self._seconds() if len(servers) < len(self._servers) else self._rng.random())
             boot(server.host)
@@ -269,10 +312,50 @@ class Faults:
             self._kept.rotten.append(replica)
 
     def emptied(self) -> None:
-        """The weak drive or host returns empty, once. The other hosts may start at the same time."""
+        self._replace_weak("emptied")
+
+    def older_copy(self) -> None:
+        self._replace_weak("older copy")
+
+    def forked_copy(self) -> None:
+        self._replace_weak("forked copy")
+
+    def _replace_weak(self, kind: str) -> None:
+        """The weak drive or host returns with another content, once. The other hosts may start at the same time."""
         if self._weak.host.is_on and not self._weak.is_damaged:
-            self._weak.is_damaged = True
-            self._without_power("emptied", self._rng.choice(([self._weak], self._servers)), self._weak_drives)
+            self._weak.is_damaged, self._has_fork = True, kind == "forked copy"
+            self._votes.forget()
+            servers = self._rng.choice(([self._weak], self._servers))
+            self._without_power(kind, servers, self._weak_drives, self._copies.get(kind, {}))
+
+    def damaged_page(self) -> None:
+        """Lower the count of nodes in some pages of the weak member's database, once. Other damage to a page can crash
+        LMDB, and with it the simulator."""
+        drive = self._weak_drives[0]
+        files = [
+            file for one in drive.folder.glob("meta-*/") if _is_in_use(one) and (file := database_of(one)).exists()
+        ]
+        if not files or self._weak.is_damaged or len(self._kept.bodies) < 5:
+            return
+        self._weak.is_damaged, fd = True, drive.inode(str(files[0])).fd
+        pages = Pages(lambda at, size: posix.pread(fd, size, at))
+        numbers = [max(pages.metas(), key=lambda meta: meta.transaction).root]
+        for page in map(pages.page, numbers):
+            numbers += [node.size for node in page.nodes if page.kind == BRANCH]
+        counts = {number: count for number in numbers if (count := len(pages.page(number).nodes)) > 3}
+        for number in self._rng.sample([*counts], min(len(counts), self._rng.choice((1, 3, 20)))):
+            self._note("damaged page", f"{number} of {files[0]}")
+            left = self._rng.randrange(3, counts[number])
+            posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + HEADER.size - 4)
+
+    # ---- keys
+
+    def rotated_key(self) -> None:
+        """Replace the cluster key, and sometimes remove the old one. Either command may fail, or be killed."""
+        server = self._rng.choice(self._servers)
+        for words in (("rotate",), ("remove", "--end-sessions"))[: self._rng.choice((1, 2))]:
+            if server.host.is_on and not server.run("cluster-key", *words, "--dir", server.folder)[0]:
+                self._note("rotated key", f"{words[0]} on {server.host.name}")
 
     # ---- links
 
@@ -298,6 +381,11 @@ def _wait_for_work(drive: Drive, timeout_s: float) -> None:
     drive.watchers.append(WORLD.thread)
     WORLD.wait(WORLD.now + timeout_s)
     drive.watchers.remove(WORLD.thread)
+
+
+def _is_in_use(member: Path) -> bool:
+    """A replaced member leaves its folder under a longer name."""
+    return not member.suffix
 
 
 def _place(process: Process) -> str:

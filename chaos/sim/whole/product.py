@@ -51,6 +51,7 @@ def install() -> None:
                 importlib.import_module(found.name)
     _replace_system_calls()
     _replace_forks()
+    _follow_maps()
     _separate_variables()
     _seed_keys_and_dates()
     _seed_hashes()
@@ -97,8 +98,21 @@ def _lower_thresholds() -> None:
     replace(applier, LARGE_BYTES_MIN=512)
 
 
-def _replace_forks() -> None:
+def _follow_maps() -> None:
+    """Simulated processes share the map of a database, which moves when a new writer opens the database."""
+    from metaraft.rows.tree import Tree
 
+    begin = Tree.begin
+
+    def in_present_map(tree: Tree) -> object:
+        if tree.env.info()["map_addr"] != tree.address:
+            vars(tree).update(vars(Tree(tree.env)))
+        return begin(tree)
+
+    replace(Tree, begin=in_present_map)
+
+
+def _replace_forks() -> None:
     from api.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks

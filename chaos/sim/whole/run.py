@@ -150,6 +150,8 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     if "cut-first-start" in plan.faults:
         await trio.to_thread.run_sync(faults.cut_first_start)
     await _wait_formed(cluster)
+    if await trio.to_thread.run_sync(faults.prepare):
+        await _wait_formed(cluster)
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")
         assert response.status == 200, response.body
@@ -166,7 +168,7 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     transcript.note("the faults have ended")
     transcript.counts["acknowledged writes"] = load.progress.acknowledged + len(kept.bodies)
     _check_history(cluster, load)
-    await _wait_healed(cluster, kept)
+    await _wait_healed(cluster, kept, faults)
     for _, check in clients:
         await check()
     for name in plan.disasters:
@@ -226,16 +228,17 @@ async def _complaint(cluster: Cluster) -> str:
     return ""
 
 
-async def _wait_healed(cluster: Cluster, kept: KeptObjects) -> None:
+async def _wait_healed(cluster: Cluster, kept: KeptObjects, faults: Faults) -> None:
     began = honest_at = WORLD.now
     while True:
         complaint = await _complaint(cluster)
+        await trio.to_thread.run_sync(faults.follow_advice, complaint)
         short, unwanted = kept.look_at_drives()
         if complaint or not short:
             honest_at = WORLD.now
         elif WORLD.now > honest_at + FALSE_OK_S:
             cluster.transcript.end(f"status: it is ok for {FALSE_OK_S:.0f} s, but {short}")
-        if not (trouble := complaint or short or unwanted):
+        if not (trouble := complaint or short or unwanted or faults.unnamed_fork):
             code, output = await cluster.run_command("check", cluster.directory)
             if not code:
                 return

@@ -27,6 +27,10 @@ class Votes:
 
         replace(ReadyLoop, __init__=watched)
 
+    def forget(self) -> None:
+        """A fault has set a member back, which then does not know its later votes."""
+        self._last.clear()
+
     def next_voter(self, timeout_s: float) -> Host | None:
         """Wait until a member sends a vote, and return its host."""
         before = len(self._voters)

@@ -13,15 +13,12 @@ from awscrt.checksums import crc32c
 
 from cluster.limits import KIB, MIB
 from metaraft.rows.checksums import RESIDUE
+from metaraft.rows.tree import BRANCH, FAR_VALUE, HEADER, LEAF, NODE, OVERFLOW
 
-BRANCH, LEAF, OVERFLOW = 1, 2, 4
 NO_PAGE = (1 << 64) - 1
 
-_HEADER = struct.Struct("=QQ2xHHH")  # number, transaction, flags, start and end of the unused space
-_NODE = struct.Struct("=IHH")  # size of the value or number of the child, flags, size of the key
 _META = struct.Struct("=I20x" + "6xHQQQ8xQ" * 2 + "QQ")
 _PAGE_SIZE = struct.Struct("=48xI")
-_FAR_VALUE = struct.Struct("=Q16x")
 _MAGIC = 0xBEEFC0DE
 _POLYNOMIAL = 0x82F63B78  # of CRC32C, reflected
 _SECTOR = bytes(512)
@@ -88,16 +85,16 @@ class Pages:
 
     def page(self, number: int) -> Page:
         data = self._read(number * self._page_bytes, self._page_bytes)
-        own, transaction, flags, lower, upper = _HEADER.unpack_from(data)
-        kind, body = flags if own == number else 0, data[_HEADER.size :]
+        own, transaction, flags, lower, upper = HEADER.unpack_from(data)
+        kind, body = flags if own == number else 0, data[HEADER.size :]
         if kind == OVERFLOW or (own != number and flags != LEAF):
             return Page(kind, transaction, [], is_tiled=False)
         nodes, spans = [], []
         for at in memoryview(body)[: lower & ~1].cast("H"):
-            size, node_flags, key_bytes = _NODE.unpack(body[at : at + _NODE.size].ljust(_NODE.size, b"\0"))
-            key_at, is_far = at + _NODE.size, node_flags == 1
+            size, node_flags, key_bytes = NODE.unpack(body[at : at + NODE.size].ljust(NODE.size, b"\0"))
+            key_at, is_far = at + NODE.size, node_flags == 1
             start = key_at + key_bytes + key_bytes % 2
-            stop = start + (0 if flags == BRANCH else _FAR_VALUE.size if is_far else size)
+            stop = start + (0 if flags == BRANCH else FAR_VALUE.size if is_far else size)
             nodes.append(Node(body[key_at : key_at + key_bytes], size, body[start:stop], is_far, at >= upper))
             spans.append((at, stop + stop % 2))
         edges = [upper, *(edge for span in sorted(spans) for edge in span), len(body)]
@@ -107,9 +104,9 @@ class Pages:
         """The value in a leaf of this transaction; no bytes if its pages are gone, or were used again."""
         if not node.is_far:
             return node.data
-        if len(node.data) != _FAR_VALUE.size or node.size > _VALUE_BYTES_MAX:
+        if len(node.data) != FAR_VALUE.size or node.size > _VALUE_BYTES_MAX:
             return b""
-        [number] = _FAR_VALUE.unpack(node.data)
+        [number] = FAR_VALUE.unpack(node.data)
         page = self.page(number)
         return self._body(number, node.size) if page.kind == OVERFLOW and page.transaction <= transaction else b""
 
@@ -123,7 +120,7 @@ class Pages:
         return Row(key, b"", "wiped" if is_wiped else "bad")
 
     def _body(self, number: int, size: int) -> bytes:
-        return self._read(number * self._page_bytes + _HEADER.size, size)
+        return self._read(number * self._page_bytes + HEADER.size, size)
 
 
 class PageFile(Pages):
@@ -135,7 +132,7 @@ class PageFile(Pages):
         self.count = -(-os.fstat(descriptor).st_size // self._page_bytes)
 
     def _numbered_pages(self, page_bytes: int) -> int:
-        return sum(_HEADER.unpack(self._read_file(one * page_bytes, _HEADER.size))[0] == one for one in range(1, 256))
+        return sum(HEADER.unpack(self._read_file(one * page_bytes, HEADER.size))[0] == one for one in range(1, 256))
 
     def _read_file(self, offset: int, size: int) -> bytes:
         try:

@@ -13,8 +13,9 @@ from itertools import pairwise
 from pathlib import Path
 
 from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, Range, only
-from metaraft.recovery.salvage.pages import BRANCH, LEAF, NO_PAGE, Meta, Page, PageFile, Row
+from metaraft.recovery.salvage.pages import NO_PAGE, Meta, Page, PageFile, Row
 from metaraft.rows.schema import APPLIED_KEY
+from metaraft.rows.tree import BRANCH, LEAF
 
 _DEPTH_MAX = 32  # CURSOR_STACK of LMDB
 _FREE, _REACHED, _CHILD = 1, 2, 3

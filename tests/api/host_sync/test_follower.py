@@ -154,6 +154,23 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
 
 
+@pytest.mark.parametrize("ahead", [0, 5])
+async def test_a_host_from_a_fork_takes_the_keys_of_the_log_and_keeps_its_own(tmp_path, ahead):
+    async with three_hosts(tmp_path) as (first, second, third):
+        await settle(first, second, third)
+        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)})
+        await third.follow()
+        (own := third.folder / "cluster.key").unlink()
+        make_cluster_key(own)
+        of_fork, record = own.read_bytes(), msgspec.json.decode((third.folder / APPLIED_FILE).read_bytes())
+        record["versions"][CLUSTER_KEY] += ahead
+        record["digests"][CLUSTER_KEY] = "of the fork's key"
+        (third.folder / APPLIED_FILE).write_bytes(msgspec.json.encode(record))
+        await third.follow()
+        assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
+        assert {copy.read_bytes() for copy in third.folder.glob("cluster.key.*")} == {of_fork}
+
+
 @pytest.mark.exhaustive
 async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):

@@ -224,7 +224,7 @@ async def test_a_reader_keeps_one_slot_so_that_no_read_takes_the_lock_of_all_rea
     async with running() as world:
         for _ in range(3):
             await world.wait_direct()
-        slots = [line for member in world.reader._members for line in member.readers.env.readers().splitlines()]
+        slots = [line for member in world.reader._members for line in member.readers.tree.env.readers().splitlines()]
         assert {line.split()[-1] for line in slots if line.split()[0] == str(os.getpid())} == {"-"}
 
 

@@ -12,7 +12,7 @@ from cluster.errors import Corrupt
 from metaraft.backup.backup_file import read_setup, verify
 from metaraft.mending.remains import Database, Remains
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import Log, Position
 from metaraft.recovery.newest import rebuild
 from metaraft.recovery.sources import Source, attempt, examine
 from metaraft.storage.quarantine import quarantine
@@ -93,7 +93,8 @@ def test_recovery_uses_each_valid_entry_and_keeps_what_mending_keeps(config, see
         lost.append(draw.sample(range(20), 10))
         for number in lost[-1]:
             spoil(folder.glob("journal/*.segment"), b"<%d>" % number * 2)
-        remains.add_journal(slot, folder / "journal", "")
+        remains.journals[slot] = Log("", config.cluster_id)
+        remains.journals[slot].read_journal(folder / "journal")
         if slot and draw.random() < 0.5:
             os.truncate(folder / "store/data.mdb", 8192)
         else:

@@ -12,11 +12,12 @@ from metaraft.recovery.salvage import draft
 from metaraft.recovery.salvage.findings import Lost
 from metaraft.recovery.salvage.gaps import Gaps, below, only
 from metaraft.recovery.salvage.merge import salvage
-from metaraft.recovery.salvage.pages import BRANCH, PageFile
+from metaraft.recovery.salvage.pages import PageFile
 from metaraft.recovery.salvage.repair import provide_state, repair
 from metaraft.recovery.salvage.rules import RULES
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.schema import Kind, prefix
+from metaraft.rows.tree import BRANCH
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.metadata import put

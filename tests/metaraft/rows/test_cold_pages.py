@@ -17,6 +17,7 @@ from metaraft.rows import cold_pages, thread_reader
 from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
 from metaraft.rows.lmdb import LmdbRows, open_environment
 from metaraft.rows.schema import versions_key
+from metaraft.rows.tree import Tree
 from metaraft.storage.prefetch import _written_keys, prefetch_command
 from tests.metaraft.metadata import put, with_bucket
 
@@ -30,7 +31,7 @@ def readers(tmp_path):
         with env.begin(write=True) as txn:
             for row in metadata.rows.scan(b"", b"\xff"):
                 LmdbRows(txn, 0).put(*row)
-        yield Readers(env, ColdPages())
+        yield Readers(Tree(env), ColdPages())
 
 
 def listing(rows, after=""):

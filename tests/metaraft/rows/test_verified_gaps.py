@@ -1,31 +1,117 @@
-"""A damaged key hides no row from a client's read."""
+"""A damaged key or page hides no row from a read, and no write removes the traces of the damage."""
 
-from contextlib import closing, suppress
+import json
+import subprocess
+import sys
+from collections import Counter
+from contextlib import closing, contextmanager, suppress
+
+import pytest
 
 from cluster.errors import Corrupt
 from cluster.limits import MIB
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
-from metaraft.rows.verified_gaps import GapVerifyingReader
-from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.rows.tree import Gaps, Tree
+from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
+
+ROWS = [(b"key-%02d." % number, bytes([number]) * 300) for number in range(40)]
+ROOT_AT = 136  # in a header of the file
 
 
-def test_each_read_is_right_or_fails_whichever_key_is_damaged(tmp_path):
-    rows = [(b"key-%02d." % number, bytes([number]) * 300) for number in range(40)]
-    with closing(open_environment(tmp_path, MIB, create=True)) as env, env.begin(write=True) as txn:
-        for row in rows:
+@contextmanager
+def opened(folder):
+    with closing(open_environment(folder, MIB, create=True)) as env:
+        yield Tree(env)
+
+
+@pytest.fixture
+def file(tmp_path):
+    with opened(tmp_path) as tree, tree.env.begin(write=True) as txn:
+        for row in ROWS:
             LmdbRows(txn, 0).put(*row)
-    good, answered = (file := tmp_path / DATA_FILE).read_bytes(), 0
+    return tmp_path / DATA_FILE
+
+
+def test_each_read_is_right_or_fails_whichever_key_is_damaged(file):
+    good, answered = file.read_bytes(), 0
     for at in (at for at in range(len(good)) if good.startswith(b"key-", at)):
         for letter in (b"a", b"z"):
             file.write_bytes(good[:at] + letter + good[at + 1 :])
-            with open_snapshot(file) as txn:
-                reader = GapVerifyingReader(txn)
-                for number, (key, value) in enumerate(rows):
+            with opened(file.parent) as tree:
+                reader = GapVerifyingReader(*tree.begin())
+                for number, (key, value) in enumerate(ROWS):
                     with suppress(Corrupt):
                         assert reader.get(key) == value
                     with suppress(Corrupt):
                         assert reader.first(key[:-1], b"l") == (key, value)
                     with suppress(Corrupt):
-                        assert [*reader.scan(key[:-1], b"l")] == rows[number:]
+                        assert [*reader.scan(key[:-1], b"l")] == ROWS[number:]
                         answered += 1
     assert answered > 1000
+
+
+@pytest.mark.parametrize(
+    "sizes",
+    [
+        pytest.param((3000, 100, 0), marks=pytest.mark.slow, id="small"),
+        pytest.param((130_000, 2000, 200), marks=pytest.mark.long, id="100-MB"),
+    ],
+)
+def test_a_flipped_bit_in_the_structure_of_a_page_gives_no_wrong_answer(tmp_path, sizes):
+    command = [sys.executable, "-m", "tests.metaraft.rows.damaged_pages", tmp_path, *map(str, sizes)]
+    print(output := subprocess.check_output(command, text=True))  # noqa: T201  # the figures of docs/evidence.md
+    flips = sum((Counter(one) for name, one in json.loads(output)["counts"].items() if name[0] != "e"), Counter())
+    assert flips["wrong"] == 0
+    assert flips["error"] > sizes[1] // 2
+
+
+def lose_last_row(file, key):
+    """Lower the count of the leaf with this key, while the database is open."""
+    start = file.read_bytes().rindex(dict(ROWS)[key]) // 4096 * 4096
+    with file.open("r+b") as pages:
+        pages.seek(start + 20)
+        lower = pages.read(1)[0]
+        pages.seek(start + 20)
+        pages.write(bytes([lower - 2]))
+
+
+def test_a_page_that_was_valid_is_verified_again_when_it_changes(file):
+    with opened(file.parent) as tree:
+        assert [*GapVerifyingReader(*tree.begin()).scan(b"k", b"l")] == ROWS
+        lose_last_row(file, ROWS[1][0])
+        with pytest.raises(Corrupt, match="wrong header"):
+            [*GapVerifyingReader(*tree.begin()).scan(b"k", b"l")]
+
+
+def test_deletions_do_not_merge_a_damaged_page_into_its_neighbour(file):
+    with opened(file.parent) as tree:
+        with tree.env.begin(
+            write=True
+        ) as txn:  # the second leaf starts with row 11, and keeps too few rows to lend one
+            for key, _ in ROWS[15:22]:
+                txn.delete(key)
+        lose_last_row(file, ROWS[11][0])
+        with tree.env.begin(write=True, buffers=True) as txn:
+            writer = GapVerifyingRows(txn, 0, Gaps(tree, tree.root(2)))
+            with pytest.raises(Corrupt, match="wrong header"):
+                [writer.delete(key) for key, _ in ROWS[:11]]
+
+
+def test_insertions_do_not_split_a_damaged_page(file):
+    with opened(file.parent) as tree, tree.env.begin(write=True, buffers=True) as txn:
+        lose_last_row(file, ROWS[1][0])
+        writer = GapVerifyingRows(txn, 0, Gaps(tree, tree.root(1)))
+        with pytest.raises(Corrupt, match="wrong header"):
+            [writer.insert(key + b"+", value) for key, value in ROWS[:5]]
+
+
+def test_a_header_that_names_an_earlier_root_serves_no_former_rows(file):
+    with opened(file.parent) as tree:
+        with tree.env.begin(write=True) as txn:
+            LmdbRows(txn, 0).put(ROWS[0][0], b"new")
+        with file.open("r+b") as pages:
+            earlier = pages.read()[4096 + ROOT_AT :][:8]
+            pages.seek(ROOT_AT)
+            pages.write(earlier)
+        with pytest.raises(Corrupt, match="wrong root"):
+            tree.begin()

@@ -19,14 +19,14 @@ from tests.metaraft.metadata import COPIES, acks, disk_id, put, put_chunks
 
 CALLS_MAX = {
     1: {
-        ("put", 1): 247,
-        ("put", 16): 71,
-        ("overwrite", 16): 96,
-        ("delete", 16): 77,
-        ("chunk", 16): 119,
-        ("part", 16): 114,
+        ("put", 1): 260,
+        ("put", 16): 84,
+        ("overwrite", 16): 120,
+        ("delete", 16): 96,
+        ("chunk", 16): 146,
+        ("part", 16): 149,
     },
-    3: {("put", 1): 820},
+    3: {("put", 1): 840},
 }
 """By the number of members, then by the command and the size of its batch. Each limit is about 5 % above the usual
 count, which lacks the end of the transaction and the followers' execution."""

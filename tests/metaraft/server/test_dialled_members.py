@@ -27,7 +27,7 @@ def started(applied, in_force):
         close=lambda slot: dialled.pop(slot, None),
     )
     config, store = Config(format=1, cluster_id="", member=MEMBERS), SimpleNamespace(membership=applied, level=3)
-    sync = MembershipSync(config, MEMBERS[0], "1", store, channels, callers=None)
+    sync = MembershipSync(config, MEMBERS[0], "1", store, channels, callers=None, histories=None)
     sync.redial(in_force)
     return sync, dialled
 

@@ -411,7 +411,8 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
 ) -> None:
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
-            await client.commit(new_bucket("a"), deadline=soon())
+            for name in "0ab":  # a start reads the rows at both ends
+                await client.commit(new_bucket(name), deadline=soon())
             await members.stop(1)
             node = config.member[0]
             store = store_directory(config, node)

@@ -1,6 +1,8 @@
 """One member's view of the slot assignments: an invalid response is harmless, and a failing disk is reported as
 such."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -31,7 +33,8 @@ def seating_of(config: Config, store: Store, channels: dict[int, Channel]) -> Me
     node = config.member[0]
     connections = MemberChannels(config, identity(config, node.name), lambda _slot, _up: None)
     connections.by_slot.update(channels)
-    return MembershipSync(config, node, node.incarnation, store, connections, callers=PeerAuthorizer(config))
+    others = {"callers": PeerAuthorizer(config), "histories": SimpleNamespace(is_admitted=lambda _slot: True)}
+    return MembershipSync(config, node, node.incarnation, store, connections, **others)
 
 
 async def test_a_member_with_an_undecodable_response_is_asked_again_later() -> None:

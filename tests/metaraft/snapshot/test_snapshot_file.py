@@ -166,6 +166,7 @@ def test_a_truncated_or_extended_snapshot_is_refused(tmp_path: Path) -> None:
 def _other_row(txn: "lmdb.Transaction[bytes]") -> None:
     cursor = txn.cursor()
     assert cursor.last()
+    assert cursor.prev()  # a start reads the last row
     txn.put(cursor.key(), cursor.value()[:-1] + b"?")
 
 

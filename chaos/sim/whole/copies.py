@@ -1,0 +1,59 @@
+"""Copies of the weak drives, which a fault later puts in their place: an older state, or a fork of the cluster."""
+
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+
+from chaos.sim.machine.drives import Drive
+from chaos.sim.machine.programs import boot
+from chaos.sim.machine.scheduler import WORLD
+from chaos.sim.whole.cluster import Cluster, Server
+from chaos.sim.whole.transcript import name_of
+
+START_S_MAX = 60.0
+"""How long the fork may take to accept a command (chosen)."""
+
+_AHEAD_S = 600.0  # so that the fork seems to have run after the original
+
+
+def run_fork(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
+    """Let a copy of all drives run in the place of the cluster, then start the original again. The copy starts several
+    times, so that its term is higher. Returns what the copy has left on the weak drives."""
+    servers = cluster.servers
+    _stop(servers, rng)
+    originals = {drive: drive.exchange(drive.copy()) for server in servers for drive in server.drives}
+    for number in range(rng.randint(1, 3)):
+        _start(servers, _AHEAD_S)
+        _insist(cluster, "bucket", "add", f"fork-{number}")
+        if not number and rng.random() < 0.5:
+            _insist(cluster, "cluster-key", "rotate")
+        WORLD.sleep(rng.uniform(0, 3))
+        _stop(servers, rng)
+    forks = {drive: drive.exchange(original) for drive, original in originals.items()}
+    _start(servers, 0.0)
+    return {drive: forks[drive] for drive in weak}
+
+
+def _start(servers: Sequence[Server], offset_s: float) -> None:
+    for server in servers:
+        server.host.offset_s = offset_s
+        boot(server.host)
+
+
+def _stop(servers: Sequence[Server], rng: Random) -> None:
+    """Either in order, or by a power cut."""
+    is_clean = rng.random() < 0.5
+    for server in servers:
+        for supervisor in [one for one in server.processes() if is_clean and name_of(one) in ("server", "up")]:
+            WORLD.send_signal(supervisor, signal.SIGTERM)
+            WORLD.join(supervisor)
+        server.cut_power()
+
+
+def _insist(cluster: Cluster, *words: str) -> None:
+    until = WORLD.now + START_S_MAX
+    while (done := cluster.servers[0].run(*words, "--dir", cluster.directory))[0]:
+        if WORLD.now > until:
+            cluster.transcript.end(f"start: a copy of all drives does not work: {done[1].decode()[-600:]}")
+        WORLD.sleep(2)
