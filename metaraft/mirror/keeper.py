@@ -40,6 +40,7 @@ from metaraft.mirror.verification import child_turn, verify, verify_in_child
 from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, create, read_stored
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
+from metaraft.raft.history import Landmark, contradict, landmark_of
 from metaraft.raft.log import Entry
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.pause import is_paused
@@ -558,21 +559,32 @@ class MirrorKeeper:
             raise
         _, index, term = mirror.end
         is_earlier = self._is_earlier(folder, mirror.header.incarnation)
-        if mirror.notes.is_ahead or (is_earlier and self._newer.is_ahead(drive.name, folder.path, index)):
-            # The member's folder was set back, such as to an image of its drive. Only the mirror may have the rest.
+        is_foreign = self._is_foreign(Landmark(index, term), await drive.call(Mirror.of(folder).last_data))
+        if mirror.notes.is_ahead or (
+            is_earlier and (is_foreign or self._newer.is_ahead(drive.name, folder.path, index))
+        ):
+            # The member's folder was set back, or one of both is from a fork. Only the mirror may have its changes.
             self._ahead.add(folder)
             await mirror.note(is_ahead=True)
-        elif self._journal.term_at(index) != term or self._is_foreign(await drive.call(Mirror.of(folder).last_data)):
+        elif self._journal.term_at(index) != term or is_foreign:
             self._useless.add(folder)
         else:
             return mirror
         return None
 
-    def _is_foreign(self, entry: Entry | None) -> bool:
-        """Whether the journal has other data for a mirror's entry. A fork uses the same indexes and terms."""
-        with failing_disk(), suppress(Corrupt, IndexError):  # an applied entry may be damaged or cut
-            return entry is not None and self._journal.entry(entry.index).data not in (b"", entry.data)
-        return False
+    def _is_foreign(self, end: Landmark, last_data: Entry | None) -> bool:
+        """Whether a mirror's last entries contradict those that this member has committed."""
+        commit = self._commit()
+        own = [
+            *self._store.landmarks,
+            *(Landmark(at, self._journal.term_at(at) or 0) for at in (commit, end.entry) if at <= commit),
+        ]
+        if last_data is None:
+            return contradict(own, [end])
+        if self._journal.term_at(last_data.index) == last_data.term:  # a fork may use the same index and term
+            with failing_disk(), suppress(Corrupt, IndexError):  # an applied entry may be damaged or just being cut
+                own.append(landmark_of(self._journal.entry(last_data.index)))
+        return contradict(own, [end, landmark_of(last_data)])
 
     async def _maybe_continue(self, mirror: Writer) -> None:
         drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index

@@ -76,7 +76,7 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
             if case == "given up":
                 trilith("check", folder, "--repair", code=None)
                 assert [{*live_names(disk)} for disk in disks] == stored
-                for mirror in {*re.findall(r"the mirror (/\S+)", status_with(folder, "meta-3 was set back"))}:
+                for mirror in {*re.findall(r"The mirror (/\S+)", status_with(folder, "meta-3 was set back"))}:
                     shutil.rmtree(mirror)
                 block_until(lambda: not any(name for disk in disks for name in live_names(disk)), retried=(OSError,))
                 return

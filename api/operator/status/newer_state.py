@@ -9,9 +9,9 @@ def read(survey: Survey, report: Report) -> None:
     for member in members:
         for folder in member.mirror.ahead if member.mirror else ():
             text = (
-                f"the folder of {member.name} was set back, and the mirror {folder} has later changes, so no space is "
-                "freed: to give them up, delete that mirror; to get them in place of the changes since, stop the "
-                "cluster and recover"
+                f"the folder of {member.name} was set back, or a drive is from a copy that was started. The mirror "
+                f"{folder} has changes that {member.name} lacks, so no space is freed: to give them up, delete that "
+                "mirror; to get them in place of the member's, stop the cluster and recover"
             )
             report.add("degraded", text, "recover", "--from", folder, host=member.host, node=member.name)
     unsure = [one for one in members if one.role == "unreachable" or (one.mirror and one.mirror.awaited)]

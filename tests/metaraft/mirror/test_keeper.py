@@ -416,6 +416,33 @@ async def test_the_mirror_of_a_former_member_goes_and_that_of_a_former_cluster_w
         await host.mirrored()
 
 
+@pytest.mark.parametrize("starts", [1, 2])
+async def test_a_member_from_a_fork_neither_continues_nor_removes_the_mirror_of_the_original(tmp_path, starts):
+    async with host_with(1) as host:
+        await host.mirrored()
+        await host.members.stop(1)
+        places = {host.config.path("meta-1"): tmp_path / "member", host.disk(1): tmp_path / "disk"}
+        for place, copy in places.items():
+            shutil.copytree(place, copy)
+        await host.members.start(1)
+        rows = replayed(mirror := await host.mirrored())
+        await host.members.stop(1)
+        host.disk(1).rename(host.disk(9))
+        shutil.rmtree(host.config.path("meta-1"))
+        for place, copy in places.items():
+            shutil.move(copy, place)
+        for _ in range(starts):  # the fork gets the longer log
+            await host.members.start(1)
+            for _ in range(5):
+                await host.mirrored()
+            await host.members.stop(1)
+        shutil.rmtree(host.disk(1))
+        host.disk(9).rename(host.disk(1))
+        await host.members.start(1)
+        await host.status(lambda one: one.state == "current" and one.ahead == (str(mirror.folder),))
+        assert replayed(mirror) == rows
+
+
 async def test_a_member_that_was_set_back_keeps_the_mirror_that_is_ahead_of_it(tmp_path):
     async with host_with(1, limits=replace(SHORT_LOG, preallocate_bytes=4 * MIB)) as host:
         await host.members.stop(1)
