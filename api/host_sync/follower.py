@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
-from api.host_sync.items import AUTHORITY, MINIO_CONFIG, files_of, read_item
+from api.host_sync.items import AUTHORITY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY, SETTING, files_of, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import (
     apply_shared,
@@ -28,6 +28,7 @@ from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity, file_version, has_authority
 from cluster.idle import idle_since
 from cluster.local.key_files import apis_with_other_keys
+from cluster.local.settings import setting_keys
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
 from cluster.node_keys.peer_check import stored_key
@@ -133,35 +134,55 @@ class HostSync:
         await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
         return True
 
-    async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> None:
-        """Forget the versions that the log does not have. An only host keeps them: its metadata was set back, and a
-        recovery may need its keys."""
-        config, is_one_of_several = self._config, len(synced.registry.recipients) > 1
-        if is_one_of_several and (names := await trio.to_thread.run_sync(foreign_items, config, synced.files, items)):
-            again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
-            if again is not None and again.files == synced.files:
-                _log.warning("shared_files_of_a_fork", items=sorted(names))
-                await trio.to_thread.run_sync(forget_items, config, names)
+    async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
+        """Forget the versions that the log does not have. Returns the items that stay a fork's, because the log has
+        no version of them. An only host keeps all: its metadata was set back, and a recovery may need its keys."""
+        config = self._config
+        if len(synced.registry.recipients) < 2:
+            return set()
+        if not (names := {*await trio.to_thread.run_sync(foreign_items, config, synced.files, items)}):
+            return names
+        again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
+        if again is None or again.files != synced.files:
+            return set()
+        unshared = {name for name in names - items.keys() if _can_share(config, name)}
+        if names - unshared:
+            _log.warning("shared_files_of_a_fork", items=sorted(names - unshared))
+            await trio.to_thread.run_sync(forget_items, config, names - unshared)
+        return unshared
 
     async def _follow_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
         config, meta, files = self._config, self._meta, synced.files
-        await self._leave_fork(synced, items)
-        if AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
+        of_fork = await self._leave_fork(synced, items)
+        wanted = {name for state in synced.hosts for name in state.differing if _can_share(config, name)}
+        if wanted := wanted - items.keys() - of_fork:
+            files = await share(
+                config, meta, recipient, {one: read_item(config, one) for one in wanted}, files.versions
+            )
+        elif AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
             files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
-        elif MINIO_CONFIG not in items and files_of(config, MINIO_CONFIG)[0].exists():  # set before the cluster grew
+        elif (
+            MINIO_CONFIG not in {*items, *of_fork} and files_of(config, MINIO_CONFIG)[0].exists()
+        ):  # set before it grew
             files = await share(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share(config, meta, recipient, {})
         if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):
             files = await share(config, meta, recipient, deferred, files.versions)
         state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
-        state = replace(state, foreign_keys=await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient))
+        foreign_keys = await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient)
+        state = replace(state, foreign_keys=foreign_keys, differing=tuple(sorted({*state.differing, *of_fork})))
         if state in synced.hosts:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
             await MetaCalls(meta, config.timings).commit(SetHostState(state))
             self._reported = state  # not sent again, in case another process of this host sees it differently
         return state
+
+
+def _can_share(config: Config, name: str) -> bool:
+    """Whether an item is equal on all hosts, also before anybody has shared it."""
+    return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING + key for key in setting_keys(config)))
 
 
 def _foreign_keys(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:

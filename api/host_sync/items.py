@@ -56,7 +56,9 @@ def files_of(config: Config, name: str) -> tuple[Path, ...]:
 
 
 def read_item(config: Config, name: str) -> bytes:
-    """The content of an item of files, as this host has it. Raises OSError."""
+    """The content of a setting or of an item of files, as this host has it. Raises OSError."""
+    if name.startswith(SETTING):
+        return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING)))
     return encode_contents([file.read_bytes() if file.exists() else None for file in files_of(config, name)])
 
 

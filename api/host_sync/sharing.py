@@ -7,7 +7,7 @@ A command that finds no leader changes its own host, and records the items as de
 is a leader. If another host has changed such an item meanwhile, the log wins.
 
 A host from a fork of the cluster has applied versions that the log does not have. It takes the log's in their place,
-and keeps a copy of its cluster keys.
+and keeps a copy of its cluster keys. If the log lacks such an item, the host reports that, and another host shares it.
 """
 
 import os

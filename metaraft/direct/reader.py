@@ -302,7 +302,7 @@ def _map_bytes(offer: Offer) -> int:
 
 
 def _open(offer: Offer, table: int) -> Tree:
-    """Open a member's database to read. Blocking. Raises Refused (NotDirect), OSError, lmdb.Error."""
+    """Open a member's database to read. Blocking. Raises Refused (NotDirect), Corrupt, OSError, lmdb.Error."""
     if (offer.schema, offer.level) != (SCHEMA, LEVEL):
         raise Refused("NotDirect", "the member runs another version of the program")
     if offer.pid == os.getpid():
@@ -324,5 +324,6 @@ def _open(offer: Offer, table: int) -> Tree:
         found = Path(offer.directory, DATA_FILE).stat()
         if (found.st_dev, found.st_ino) != offer.file:
             raise Refused("NotDirect", f"{offer.directory} is another folder here than for the member")
+        tree = Tree(database)
         undo.pop_all()
-    return Tree(database)
+    return tree

@@ -103,10 +103,10 @@ def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[
 
 
 def _trace(config: Config, member: Examined, name: str, *, is_lone: bool) -> Trace:
-    """A lone member commits all that its journal has. A damaged journal may show entries that it has taken back."""
+    """A lone member commits all that its journal has."""
     (log := Log(name.format("journal"), config.cluster_id)).read_journal(member.folder / "journal")
-    committed = log.last_index if is_lone else (member.database.applied or Position()).entry
-    return Trace([*member.database.landmarks, *log.landmarks(0 if member.journal.damage else committed)], log)
+    committed = None if is_lone and not member.journal.damage else member.database.applied or Position()
+    return Trace([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
 def _lacking(end: Position, remains: Remains, members: Sequence[Examined]) -> int:

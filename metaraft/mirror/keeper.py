@@ -134,6 +134,7 @@ class MirrorKeeper:
         self._useless: set[MirrorFolder] = set()  # these cannot be continued
         self._in_the_way: MirrorFolder | None = None
         self._ahead: set[MirrorFolder] = set()
+        self._of_other_history: set[MirrorFolder] = set()  # these stay ahead
         self._scrubbing = trio.Lock()
         self._scrub_scope = trio.CancelScope()
         self._problem = ""
@@ -528,6 +529,8 @@ class MirrorKeeper:
         """Compare a drive's interrupted mirrors with the journal. Returns the mirrors that may be continued."""
         found = [await self._compare(drive, one) for one in folders if drive.works and self._is_interrupted(one)]
         before = self._newer.ahead
+        for folder in self._ahead.intersection(folders) - self._of_other_history if drive.works else ():
+            await self._maybe_release(drive, folder)
         if drive.works:
             self._newer.note_read(drive.name, [one.path for one in drive.folders if one in self._ahead])
             if self._newer.is_unread(drive.name):
@@ -535,6 +538,20 @@ class MirrorKeeper:
         if self._newer.ahead != before:
             self._wake_drives()
         return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
+
+    async def _maybe_release(self, drive: Drive, folder: MirrorFolder) -> None:
+        """A mirror is not ahead any more once the member has got its entries again, from the other members."""
+        with suppress(Corrupt, Refused, OSError):  # a damaged mirror stays for a recovery
+            _, last = await drive.call((mirror := Mirror.of(folder)).end)
+            if last.index > self._store.applied:
+                return
+            known = [one for one in self._store.landmarks if one.digest and one.entry <= last.index]
+            fits = known and not self._is_foreign(Landmark(last.index, last.term), None)
+            if fits and await drive.call(mirror.has, known[-1], extra_s=REMOVAL_S):
+                self._ahead.remove(folder)
+                self._useless.add(folder)
+                return
+        self._of_other_history.add(folder)
 
     async def _store_verdict(self, drive: Drive) -> None:
         cluster_id = self._config.cluster_id

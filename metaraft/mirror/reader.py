@@ -21,7 +21,11 @@ from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import log_offset, read_manifest
 from metaraft.journal.records import HEADER_BYTES, Header, Read, Record, RecordKind, decode_header
+from metaraft.raft.history import Landmark, landmark_of
 from metaraft.raft.log import Entry
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.storage.inspect import read_landmarks
 
 BASE = "base"
 ENTRIES = "entries"
@@ -100,6 +104,13 @@ class Mirror:
         with self._segment() as segment:
             found = (one for one in segment.records(segment.late_write()) if one.kind == RecordKind.ENTRY and one.data)
             return next((Entry(one.index, one.term, one.data) for one in deque(found, maxlen=1)), None)
+
+    def has(self, landmark: Landmark) -> bool:
+        """Whether the mirror's history has this entry. Raises Corrupt or Refused if it is damaged, and OSError."""
+        if landmark.entry > read_manifest(self.base).index:
+            return any(landmark_of(one) == landmark for one in self.entries() if one.index == landmark.entry)
+        with open_snapshot(self.base) as txn:
+            return landmark in read_landmarks(LmdbReader(txn), self.cluster_id)
 
     def stopped_cleanly(self) -> bool:
         """Whether the mirror ends with a clean stop of its member, and so has all that the member knew to be committed

@@ -4,7 +4,6 @@ An index and a term name one entry, and with it all entries before it (Raft, 5.3
 backwards, and each entry may come from any file that has it. Functions that read block.
 """
 
-import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -146,12 +145,17 @@ class Log:
                     max(one.first, since.entry + 1) if one.term == since.term else one.first, one.last
                 )
 
-    def landmarks(self, last: float = math.inf) -> list[Landmark]:
-        """Where each term begins and ends, up to the entry `last`. Raises as `Stretch.entries`."""
-        found, stretches = list[Landmark](), [one for one in self.stretches if one.first <= last]
-        for one in {one.term: one for one in reversed(stretches)}.values():  # a term's second entry has its first data
-            found += map(landmark_of, one.entries(one.first, int(min(one.first + 1, one.last, last))))
-        return found + [Landmark(int(min(one.last, last)), one.term) for one in stretches]
+    def landmarks(self, committed: Position | None = None) -> list[Landmark]:
+        """Where each term begins and ends, up to a committed entry; by default up to the last entry. Entries before a
+        hole or a snapshot are left out, because they may never have been committed. Raises as `Stretch.entries`."""
+        at = committed or max((one.end for one in self.stretches), default=Position())
+        found, starts = list[Landmark](), dict[int, Piece]()
+        for one in reversed(self.stretches):
+            if one.has(at):
+                found.append(Landmark(at.entry, at.term))
+                starts[at.term] = Piece(one, one.first, min(one.first + 1, at.entry))  # a term starts without data
+                at = Position(-1 if one.previous is None else one.previous, one.first - 1)
+        return found + [landmark_of(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
     def contradicts(self, other: "Log") -> bool:
         """Whether it has other content for the last entries of another log. A member that was set back, and has gone on

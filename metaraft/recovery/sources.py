@@ -4,7 +4,6 @@ Each source has a database and the log entries that follow it. Either may be dam
 A member contributes its whole journal, because entries beyond its commit index may have been acknowledged.
 """
 
-import math
 import os
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -123,8 +122,8 @@ class Source:
         return False
 
     def _trace(self) -> Trace:
-        """A journal may end with entries that were never committed. If damaged, it may show more of them."""
-        committed = math.inf if self.mirror else 0 if self.damage or self.start is None else self.start.entry
+        """A journal may end with entries that were never committed. A mirror has no such entries."""
+        committed = None if self.mirror else self.start or Position()
         return Trace([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
     def drop_unreadable(self) -> bool:

@@ -55,7 +55,7 @@ _BRANCHES_KEPT = 1024
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
 
-type _Branch = tuple[list[bytes], array[int]]
+type _Branch = tuple[object, list[bytes], array[int]]
 
 type Root = tuple[int, int, int]
 """The tree that one transaction has committed: its depth, its first page, and the last page of the file."""
@@ -65,11 +65,17 @@ class Tree:
     """The pages of an open database. Any thread may use it, but only inside a transaction of `env`."""
 
     def __init__(self, env: lmdb.Environment) -> None:
+        """Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error."""
         self.env, facts = env, env.info()
         self.page_bytes, self.address = env.stat()["psize"], facts["map_addr"]
         self._map = memoryview((ctypes.c_char * facts["map_size"]).from_address(self.address)).cast("B")
         self.words = self._map.cast("H")
-        self._branches: dict[int, _Branch] = {}  # by a checksum of their number and their content
+        self._branches: dict[int, _Branch] = {}  # by their number
+        with env.begin(buffers=True) as txn:  # LMDB reports an address from the file's header, unless that is zero
+            if (cursor := txn.cursor()).first():
+                _find_buffer(cursor.key(), found := ctypes.c_void_p(), ctypes.c_ssize_t())
+                if not 0 < (found.value or 0) - self.address < facts["map_size"]:
+                    raise _damaged(0, "names an address")
 
     def begin(self) -> tuple["lmdb.Transaction[memoryview]", "Gaps"]:
         """Begin a read transaction. Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error."""
@@ -101,8 +107,9 @@ class Tree:
         (depth, number, last_page), low, high = root, b"", END
         ranges = [(low, high)]
         for _ in range(depth - 1):
-            checksum = crc32c(page := self._page(number, last_page), number)
-            keys, children = self._branches.get(checksum) or self._parse(bytes(page), number, checksum)
+            page = self._page(number, last_page)
+            version, known = (HEADER.unpack_from(page), crc32c(page)), self._branches.get(number)
+            _, keys, children = known if known and known[0] == version else self._parse(bytes(page), number, version)
             after = bisect(keys, key, 1)
             low, high, number = max(low, keys[after - 1]), min(high, keys[after]), children[after - 1]
             ranges.append((low, high))
@@ -117,13 +124,13 @@ class Tree:
             raise _damaged(number, "lies beyond the end of the file")
         return page
 
-    def _parse(self, page: bytes, number: int, checksum: int) -> _Branch:
+    def _parse(self, page: bytes, number: int, version: object) -> _Branch:
         """The children of a branch, and the keys around them. LMDB ignores the key of the first node."""
         pointers = _pointers(page, number, BRANCH)
         children = array("I", [NODE.unpack_from(page, HEADER.size + at)[0] for at in pointers])
         if len(self._branches) >= _BRANCHES_KEPT:
             self._branches.clear()
-        parsed = self._branches[checksum] = [b"", *_keys(page, pointers[1:]), END], children
+        parsed = self._branches[number] = version, [b"", *_keys(page, pointers[1:]), END], children
         return parsed
 
 

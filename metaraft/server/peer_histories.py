@@ -5,6 +5,7 @@
 * If two members contradict each other, a third one that is too old to take a side elects neither of them.
 * A member that lacks entries which it had acknowledged was **set back**, as by a snapshot of its machine. Its vote
   could elect a leader without those entries. So it votes only if all voters are there, and only for the newest log.
+* A member does not campaign while it lacks an entry that another member has shown as committed.
 * A candidate whose history begins after the logs of a majority gets no vote. A true history cannot be so far ahead.
 
 A member of an earlier release cannot be compared, and is trusted.
@@ -65,6 +66,7 @@ class PeerHistories:
         self._contradicted_at: dict[int, float] = {}
         self._connections: dict[int, trio.CancelScope] = {}
         self._started_at = math.inf
+        self._committed_entry = 0  # the highest that another member has shown
         self._lost_entry = 0  # acknowledged, and missing at a comparison
 
     @property
@@ -95,7 +97,7 @@ class PeerHistories:
             return False
         match message:
             case PreVote() | RequestVote():
-                return self._may_elect(self._slot, slot)
+                return self._journal.last_index >= self._committed_entry and self._may_elect(self._slot, slot)
             case PreVoteResponse(granted=True) | VoteResponse(granted=True):
                 return self._may_elect(slot, slot)
             case _:
@@ -146,8 +148,11 @@ class PeerHistories:
         await trio.lowlevel.checkpoint_if_cancelled()  # the connection has ended since the response
         self._note(slot, is_same=(is_same := self._slot not in theirs.forks and not self._contradicts(theirs)))
         self._admit(slot, is_same=is_same, history=theirs)
+        if not is_same or self._journal.last_index < theirs.first_entry:  # then it may be a fork all the same
+            return
+        self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])
         is_voter = self._status().membership.votes(self._slot, self._journal.incarnation)
-        if is_same and is_voter and theirs.first_entry <= self._journal.last_index < theirs.acknowledged:
+        if is_voter and self._journal.last_index < theirs.acknowledged:
             if not self._lost_entry:
                 _log.warning("set_back", reason=f"this member had entry {theirs.acknowledged}, and has lost it")
             self._lost_entry = max(self._lost_entry, theirs.acknowledged)
@@ -211,4 +216,4 @@ class PeerHistories:
                 return False
         ends = {slot: (one.end.term, one.end.entry) for slot, one in known.items()}
         ends[self._slot] = self._journal.last_term, self._journal.last_index
-        return not self.is_set_back or (membership.voters <= ends.keys() and ends[candidate] == max(ends.values()))
+        return not self.is_set_back or all(slot in ends and ends[slot] <= ends[candidate] for slot in membership.voters)

@@ -141,7 +141,8 @@ class Store:
         self._directory = directory
         self._first_seats = initial_membership
         self._env = env
-        self._tree = tree = Tree(env)
+        with errors(directory):
+            self._tree = tree = Tree(env)
         self._gaps: Gaps | None = None  # of the writes
         self._gaps_until = 0.0
         self._lock = lock

@@ -154,19 +154,19 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
 
 
-@pytest.mark.parametrize("ahead", [0, 5])
-async def test_a_host_from_a_fork_takes_the_keys_of_the_log_and_keeps_its_own(tmp_path, ahead):
+@pytest.mark.parametrize(("was_shared", "ahead"), [(True, 0), (True, 5), (False, 1), (False, 9)])
+async def test_a_host_from_a_fork_takes_the_keys_of_the_others_and_keeps_its_own(tmp_path, was_shared, ahead):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
-        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)})
+        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)} if was_shared else {})
         await third.follow()
         (own := third.folder / "cluster.key").unlink()
         make_cluster_key(own)
         of_fork, record = own.read_bytes(), msgspec.json.decode((third.folder / APPLIED_FILE).read_bytes())
-        record["versions"][CLUSTER_KEY] += ahead
+        record["versions"][CLUSTER_KEY] = record["versions"].get(CLUSTER_KEY, 0) + ahead
         record["digests"][CLUSTER_KEY] = "of the fork's key"
         (third.folder / APPLIED_FILE).write_bytes(msgspec.json.encode(record))
-        await third.follow()
+        await settle(third, first)
         assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
         assert {copy.read_bytes() for copy in third.folder.glob("cluster.key.*")} == {of_fork}
 

@@ -9,6 +9,7 @@ from api.recovery.plan import choose_sources
 from cluster.errors import Refused
 from metaraft.mending.start import mended_files
 from metaraft.mirror.reader import Mirror
+from metaraft.rebuild.logs import Log, Position
 from metaraft.recovery.sources import Source, examine
 from tests.metaraft.mending.histories import history_of, opened, started
 
@@ -52,6 +53,18 @@ def test_a_damaged_member_is_not_mended_from_the_mirror_of_a_fork(tmp_path, term
         shutil.copytree(next(fork.glob("chunk-1/*/*")), f"{str(history.mirror.path)[:-1]}1")
         (history.root / "meta-1/store/data.mdb").write_bytes(b"")
         assert started(history.root)[0] == {history.hashes[history.index]}
+
+
+def test_entries_that_a_snapshot_has_replaced_are_no_part_of_the_history():
+    with history_of() as history:
+        with opened(history.config, history.config.member[0]) as (journal, _):
+            journal.add(history.index + 1, history.term, b"never committed")
+            journal.set_term(9, None)
+            journal.reset(200, 9)
+            journal.add(201, 9, b"committed")
+            journal.sync()
+        (log := Log("", "")).read_journal(history.root / "meta-1/journal")
+        assert {one.entry for one in log.landmarks(Position(9, 201))} == {201}
 
 
 def test_a_recovery_takes_the_history_of_most_sources_and_asks_without_one(tmp_path):

@@ -416,6 +416,24 @@ async def test_the_mirror_of_a_former_member_goes_and_that_of_a_former_cluster_w
         await host.mirrored()
 
 
+@pytest.mark.slow
+async def test_a_mirror_is_not_ahead_once_its_member_has_caught_up_from_the_others(tmp_path):
+    async with host_with(1, members=3) as host:
+        await host.members.stop(1)
+        shutil.copytree(folder := host.config.path("meta-1"), tmp_path / "image")
+        await host.members.start(1)
+        await host.change()
+        await host.status(lambda one: one.last_index == host.member.journal.last_index > 2)
+        await host.members.stop(1, 2, 3)
+        shutil.rmtree(folder)
+        shutil.move(tmp_path / "image", folder)
+        await host.members.start(1)
+        [ahead] = (await host.status(lambda one: one.ahead)).ahead
+        await host.members.start(2, 3)
+        await host.status(lambda one: one.state == "current" and not one.ahead)
+        await until(lambda: not Path(ahead).exists())
+
+
 @pytest.mark.parametrize("starts", [1, 2])
 async def test_a_member_from_a_fork_neither_continues_nor_removes_the_mirror_of_the_original(tmp_path, starts):
     async with host_with(1) as host:

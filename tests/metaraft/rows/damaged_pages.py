@@ -71,8 +71,11 @@ def bits_of(page, part):
 
 def outcome(folder, rows, keys):
     """The worst answer for the sorted `keys`."""
-    tree, worst = Tree(open_environment(folder, GIB, create=False)), 0
-    some = keys[:: 1 + len(keys) // KEYS_MAX]
+    some, worst = keys[:: 1 + len(keys) // KEYS_MAX], 0
+    try:
+        tree = Tree(open_environment(folder, GIB, create=False))
+    except (Corrupt, lmdb.Error):
+        return 1
 
     def read(ask, expected):
         txn, gaps = tree.begin()

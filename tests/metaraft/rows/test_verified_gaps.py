@@ -105,6 +105,14 @@ def test_insertions_do_not_split_a_damaged_page(file):
             [writer.insert(key + b"+", value) for key, value in ROWS[:5]]
 
 
+def test_a_header_with_an_address_is_refused_and_not_followed(file):
+    with file.open("r+b") as pages:
+        pages.seek(4096 + 35)
+        pages.write(b"\1")
+    with pytest.raises(Corrupt, match="names an address"), opened(file.parent):
+        pass
+
+
 def test_a_header_that_names_an_earlier_root_serves_no_former_rows(file):
     with opened(file.parent) as tree:
         with tree.env.begin(write=True) as txn:

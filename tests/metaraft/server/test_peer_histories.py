@@ -1,7 +1,7 @@
 """A member from a fork never wins, and a member that was set back elects nobody who lacks what it had acknowledged."""
 
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cluster.errors import Unavailable
 from cluster.limits import KIB
+from metaraft.protocol.commands.steward import Touch
 from metaraft.storage.inspect import LANDMARKS_KEY
 from tests.metaraft.cluster import (
     SMALL,
@@ -146,6 +147,26 @@ async def test_a_member_that_was_set_back_does_not_elect_one_that_lags(config):
         await until(client.status, lambda found: equal_rows(found) and not found[set_back - 1].is_set_back)
         await members.stop(whole)
         await client.commit(new_bucket("with-its-vote"), deadline=soon())
+
+
+async def test_a_member_that_was_set_back_less_far_than_another_lags_does_not_campaign(config):
+    async with members_of(config) as (members, client):
+        await client.commit(new_bucket("first"), deadline=soon())
+        await members.stop(1)
+        await client.commit(new_bucket("second"), deadline=soon())
+    copy(config, "meta", "old")
+    async with started(config, 2, 3) as (members, client):
+        await client.commit(new_bucket("last"), deadline=soon())
+        await until(client.status, lambda found: equal_rows(found[1:]))
+    copy(config, "old", "meta", [2])
+    async with started(config, 2, 3) as (members, client):
+        await until(lambda: members.running[2]._histories.is_admitted(3))
+        await members.stop(3)
+        await members.start(1)
+        with suppress(Unavailable):  # the two lead only if the member has caught up before the stop
+            await client.commit(Touch(), deadline=soon(6))
+        await members.start(3)
+        assert await bucket_names(client) == ["first", "last", "second"]
 
 
 async def test_members_from_three_different_times_elect_the_newest(config):
