@@ -18,7 +18,7 @@ import lmdb
 
 from cluster.errors import Corrupt
 from cluster.limits import GIB
-from metaraft.recovery.salvage.pages import PageFile
+from metaraft.recovery.salvage.pages import Pages
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.tree import BRANCH, END, HEADER, Gaps, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
@@ -50,9 +50,9 @@ def fill(folder, count, rng):
     return rows, before
 
 
-def pages_of(file):
+def pages_of(read):
     """The number of each page of the tree, with its kind and its range of keys."""
-    pages = PageFile(file)
+    pages = Pages(read)
     waiting, found = [(max(pages.metas(), key=lambda meta: meta.transaction).root, b"", END)], {}
     for number, low, high in waiting:
         page = pages.page(number)
@@ -108,7 +108,7 @@ def main(folder, count, flips, stale):
     rng = Random(1)
     rows, before = fill(folder, count, rng)
     keys, file = sorted(rows), os.open(folder / DATA_FILE, os.O_RDWR)
-    pages, counts = pages_of(file), defaultdict(Counter)
+    pages, counts = pages_of(lambda at, size: os.pread(file, size, at)), defaultdict(Counter)
 
     def trial(name, number, content):
         good, (_, low, high) = os.pread(file, PAGE, number * PAGE), pages[number]
@@ -132,6 +132,14 @@ def main(folder, count, flips, stale):
     rewritten = [number for number, page in earlier.items() if page and page != os.pread(file, PAGE, number * PAGE)]
     for number in rng.sample(rewritten, stale):
         trial("earlier content", number, earlier[number])
+    # A drive that has lost a write shows such a version only if LMDB has used the same page for the same keys again.
+    former = {place: number for number, place in pages_of(lambda at, size: before[at : at + size]).items()}
+    for number in rng.sample([one for one in leaves if former.get(pages[one], one) != one], stale):
+        trial(
+            "earlier version",
+            number,
+            number.to_bytes(8, "little") + before[(at := former[pages[number]] * PAGE) + 8 : at + PAGE],
+        )
     print(json.dumps({"bytes": os.fstat(file).st_size, "counts": counts}))  # noqa: T201  # the parent reads it
 
 
