@@ -1,7 +1,7 @@
 """The work folder: a private copy of a cluster's settings and keys, on none of its drives, from which a host runs.
 
 It also has the sockets and pid files. So no process depends on one drive, nor on what a volume supports. It exists only
-while its supervisor runs, which stores each change on the drives (`api.cli.local.folders`).
+while its supervisor runs, which stores each change on the drives (`api.host.folders`).
 
     ROOT/trilith-run-UID/RANDOM/        a work folder
     ROOT/trilith-run-UID/RANDOM/home    a link to the folder on a drive that has the logs and all other relative paths

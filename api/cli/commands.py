@@ -26,7 +26,7 @@ def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}
 
 _HOST = {
     "list": ".hosts.listing:show",
-    "add": ".hosts.invite:invite",
+    "add": "api.host.joining.invite:invite",
     "replace": ".hosts.replace:replace",
     "remove": ".hosts.remove:remove",
 }
@@ -121,7 +121,7 @@ _backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
 SECTIONS: dict[str, dict[str, Entry]] = {
     "Start here": {
-        "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
+        "up": Lazy("api.host.run:up", "Run a cluster on this host; the first start creates it."),
         "server": Lazy(".minio_server.command:server", "Run a cluster with the arguments and variables of MinIO."),
         "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
         "bucket": _group(_BUCKET_HELP, _BUCKET),
@@ -132,7 +132,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "share": Lazy(".users.share:share", "Print a link to an object that works without a key."),
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
         "backup": _backup,
-        "down": Lazy(".local.up:down", "Stop the cluster on this host."),
+        "down": Lazy("api.host.run:down", "Stop the cluster on this host."),
     },
     "Objects": {
         "put": Lazy(".objects.objects:put", "Upload a file, a folder or standard input."),
@@ -169,11 +169,13 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
     },
     "Hosts and disks": {
-        "init": Lazy(".local.up:init", "Create a cluster without starting it."),
-        "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
+        "init": Lazy("api.host.run:init", "Create a cluster without starting it."),
+        "service": Lazy("api.host.run:service", "Print a systemd unit that starts the cluster at boot."),
         "host": _group(_HOST_HELP, _HOST),
-        "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
-        "autojoin": Lazy(".hosts.host:host", "Run one of several hosts that form a cluster by themselves."),
+        "join": Lazy("api.host.joining.join:join", "Join a cluster, with the token from `trilith host add`."),
+        "autojoin": Lazy(
+            "api.host.joining.autojoin:host", "Run one of several hosts that form a cluster by themselves."
+        ),
         "disk": _group(_DISK_HELP, _DISK),
         "edge": _group(_EDGE_HELP, _EDGE),
         "class": Lazy(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
@@ -217,7 +219,7 @@ PREDECESSORS: dict[str, Entry] = {
     "versioning": Lazy(".objects.buckets:versioning"),
     "node": _group(
         "The former name of `trilith disk`, `trilith process` and `trilith host add`.",
-        _DISK | _PROCESS | {"add": ".disks.add:add", "invite": ".hosts.invite:invite"},
+        _DISK | _PROCESS | {"add": ".disks.add:add", "invite": "api.host.joining.invite:invite"},
     ),
     "snapshot": _backup,
     "notify": Lazy(".events.notify:notify"),

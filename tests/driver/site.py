@@ -9,7 +9,7 @@ from importlib import import_module
 
 import trio
 
-from api.cli.local.first_start import ROOT_VARIABLES
+from api.host.first_start import ROOT_VARIABLES
 from chaos.harness.webhook import Webhook
 from chaos.sim.machine.scheduler import WORLD
 from tests.driver.commands import IS_SEEDED, Running, wait

@@ -6,7 +6,7 @@ import time
 import pytest
 import trio
 
-from api.cli.session import operate
+from api.admin.session import operate
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness import clock_offset
 from chaos.harness.processes import Roles

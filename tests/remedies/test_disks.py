@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from api.cli.local.folders import folder
+from api.host.folders import folder
 from api.operator.status import garbage, report
 from api.steward.repair.repair import Repair
 from chaos.sim.machine import programs

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from api import process
-from api.cli import restarts
+from api.host import restarts
 from api.host_sync import turns
 from api.iam.ldap.directory import Directory
 from api.operator.status import edges, ldap

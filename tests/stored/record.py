@@ -129,7 +129,7 @@ def _fill_level_5(filling: Filling) -> None:
 def _commit_level_5(filling: Filling) -> None:
     """What otherwise needs an issuer, or disks that share a drive."""
     from api.access.external import encode_user, web_user  # these are the names of dc667c00
-    from api.cli.session import operate
+    from api.admin.session import operate
     from metaraft.protocol.commands.disks import ChangeDisk
     from metaraft.protocol.iam.commands import ChangeAccessKey
 

@@ -15,11 +15,11 @@ from api.admin.check.object_keys import KeysRead, read_object_keys
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
 from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
+from api.admin.session import administer, operate
 from api.cli.check.counters import compare_counters
 from api.cli.check.remote import check_remotely, wait_for_latest
 from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say
-from api.cli.session import administer, operate
 from api.client.names import Name, parse
 from api.client.ports import find_operator, find_remote_operator
 from api.client.progress import shown

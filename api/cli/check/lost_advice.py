@@ -4,9 +4,9 @@ import shlex
 from collections.abc import Iterator
 
 from api.admin.check.comparison import Report
+from api.admin.session import administer
 from api.backup.catalog import Catalog
 from api.backup.opening import open_destination, scratch_parent
-from api.cli.session import administer
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.text import plural

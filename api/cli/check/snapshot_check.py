@@ -7,11 +7,11 @@ from functools import partial
 import click
 
 from api.admin.check.consistency import Report, check_consistency
+from api.admin.session import administer
 from api.backup.fill import fill_from
 from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.options import config_of, directory_argument, json_option
 from api.cli.output import meter, print_json, say
-from api.cli.session import administer
 from api.client.progress import shown
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit

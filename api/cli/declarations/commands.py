@@ -155,7 +155,7 @@ def export(folder: Path | None, directory: str | None, endpoint: str | None, as_
 
 
 def _export_with_secrets(directory: str | None) -> Exported:
-    from api.cli.session import operate  # these are slow to import
+    from api.admin.session import operate  # these are slow to import
     from api.declarations.export import export as read
     from api.declarations.site import Site
     from cluster.identity import read_cluster_keys, read_credentials

@@ -1,6 +1,6 @@
 """`trilith disk add`: a new chunk daemon on this host joins the running cluster.
 
-The command first runs the steps of `api.cli.local.new_node`. Then the supervisor starts the process, and the command
+The command first runs the steps of `api.host.new_node`. Then the supervisor starts the process, and the command
 registers the disk with its daemon's address, by which APIs and stewards find the disk. If the command is interrupted at
 any point, repeating it completes the node.
 
@@ -20,17 +20,17 @@ from api.admin.action import Admin
 from api.admin.disks.add import apply_addition, plan_addition
 from api.admin.disks.listing import listed
 from api.admin.disks.movement import rebalancing
+from api.admin.session import administer, operate
 from api.cli.disks.change import WEIGHT
 from api.cli.disks.replace import pid_file, wait_started
 from api.cli.disks.requests import Printer, takes_printer
 from api.cli.grammar import Renamed, variant
-from api.cli.local.named_paths import prepare_folder
-from api.cli.local.new_node import add_node, claim_folder, has_disk, plan_node
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
-from api.cli.session import administer, operate
 from api.data.nodes import Nodes
 from api.data.space import awaited_disks, disks_in_use
+from api.host.new_node import add_node, claim_folder, has_disk, plan_node
+from api.host.owner import prepare_folder
 from api.recovery.remains import Remains, find_sources, free_aside, move_aside, old_settings
 from api.recovery.returning import is_old_disk, refuse_newer
 from chunkd.adopt import adopt

@@ -6,11 +6,11 @@ import click
 
 from api.admin.action import Admin
 from api.admin.disks.change import find_disk
+from api.admin.session import administer
 from api.cli.class_table import class_table
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import print_json
-from api.cli.session import administer
 from api.client.http import decode
 from api.operator.schema import StatusFacts
 from cluster.config import CODING

@@ -4,9 +4,9 @@ import click
 
 from api.admin.disks.listing import list_disks
 from api.admin.schema import DiskList, ListedDisk
+from api.admin.session import operate
 from api.cli.options import config_of, reaches_operator
 from api.cli.output import describe_space, print_json, table
-from api.cli.session import operate
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
 from cluster.text import human_bytes, human_seconds, plural

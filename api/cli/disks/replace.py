@@ -20,11 +20,11 @@ from api.admin.disks.replace import (
     plan_replacement,
     running_disk,
 )
+from api.admin.session import administer
 from api.cli.disks.requests import Printer, takes_printer
 from api.cli.grammar import Renamed
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import say
-from api.cli.session import administer
 from chunkd.prepare import prepare_replacement
 from cluster.config import ChunkdConfig, Config, refuse_missing
 from cluster.errors import Refused, Unavailable

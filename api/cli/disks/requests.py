@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from api.admin.action import Plan
 from api.admin.disks.requests import carry_out
 from api.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
+from api.admin.session import administer
 from api.cli.options import json_option
 from api.cli.output import confirm, print_json, say
-from api.cli.session import administer
 from api.cli.slow_requests import post_slow
 from api.client.endpoint import Access
 from api.client.progress import shown

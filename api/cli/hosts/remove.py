@@ -9,12 +9,12 @@ from api.admin.action import Admin
 from api.admin.hosts.places import publish_addresses, read_members
 from api.admin.hosts.removal_plan import RemovalPlan
 from api.admin.hosts.remove import apply_host_removal, plan_host_removal
-from api.cli.local.first_start import stale_url_advice
+from api.admin.session import operate
 from api.cli.metadata.voters import describe_voters
 from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say
-from api.cli.session import operate
 from api.data.nodes import Nodes
+from api.host.first_start import stale_url_advice
 from api.host_sync.registration import rotation_advice
 from cluster.config import Config, TcpAddress
 from cluster.errors import Unavailable

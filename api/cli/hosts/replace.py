@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
-from api.cli.hosts.invite import prepared_invitation
+from api.admin.session import operate
 from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import say
-from api.cli.session import operate
+from api.host.joining.invite import prepared_invitation
 from cluster.local.sudo import readable
 
 

@@ -9,9 +9,9 @@ import click
 
 from api.cli.options import config_of, dir_option
 from api.cli.output import say
-from api.cli.sharing import certify_node
 from api.client.endpoint import find
 from api.client.http import Client, decode
+from api.host.sharing import certify_node
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
 from cluster import identity
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, address, role_of

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import click
 
+from api.admin.session import administer
 from api.backup.add import add_run
 from api.backup.destination import Destination, Loss, Run
 from api.backup.locks import Lock
@@ -21,7 +22,6 @@ from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.metadata.verified import Verified, verify_backup
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say, table
-from api.cli.session import administer
 from api.client.progress import shown
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError

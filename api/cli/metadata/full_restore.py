@@ -16,18 +16,18 @@ import click
 import msgspec
 
 from api.admin.check.consistency import check_consistency
+from api.admin.session import administer
 from api.backup.destination import Destination, Run
 from api.backup.fill import fill_from
 from api.backup.locks import Lock
 from api.backup.opening import canonical, open_destination, remove_abandoned_scratch
 from api.backup.verify import verify_content
 from api.cli.check.command import SHOWN_MAX, name_of
-from api.cli.local.foreground import READY_S
-from api.cli.local.up import start_detached, stop_cluster
 from api.cli.metadata.full_backup import fetch_verified, name_loss, say_damage, when
 from api.cli.metadata.verified import check_named_keys, say_lost_keys
 from api.cli.output import meter, print_json, say
-from api.cli.session import administer
+from api.host.foreground import READY_S
+from api.host.run import start_detached, stop_cluster
 from cluster.config import FILE_NAME, Config, Identity, load
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused

@@ -5,9 +5,9 @@ import re
 import click
 import trio
 
+from api.admin.session import operate_members
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json
-from api.cli.session import operate_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient

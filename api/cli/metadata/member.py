@@ -4,12 +4,12 @@ from pathlib import Path
 
 import click
 
+from api.admin.session import operate_members
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, print_json, say
-from api.cli.session import operate_members
-from api.cli.sharing import certify_node
 from api.client.progress import shown
+from api.host.sharing import certify_node
 from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress, refuse_missing
 from cluster.errors import Refused, Unavailable
 from cluster.identity import speaks_tcp

@@ -15,14 +15,14 @@ import click
 import msgspec
 
 from api.backup.opening import canonical, is_destination, is_remote, open_destination
-from api.cli.local.first_start import absolute_folders, member_folders
-from api.cli.local.named_paths import prepare_folder
-from api.cli.local.up import start_and_report, stop_cluster
 from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
 from api.cli.metadata.verified import check_named_keys, verify_backup
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, say
 from api.client.endpoint import directory_of
+from api.host.first_start import absolute_folders, member_folders
+from api.host.owner import prepare_folder
+from api.host.run import start_and_report, stop_cluster
 from api.recovery import steps
 from api.recovery.census import take_census
 from api.recovery.losses import newest_state

@@ -5,9 +5,9 @@ from functools import partial
 import click
 
 from api.admin.check.resume import ResumePlan, apply_resume, plan_resume
+from api.admin.session import administer
 from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say
-from api.cli.session import administer
 from api.client.progress import shown
 from api.operator.status.report import listed
 

@@ -7,10 +7,10 @@ import click
 from api.admin.action import Admin
 from api.admin.backup_schedules import list_schedules
 from api.admin.schema import ListedSchedule, ScheduleList
+from api.admin.session import administer
 from api.backup.opening import TARGET, canonical, is_remote
 from api.cli.options import config_of, dir_option, reaches_operator
 from api.cli.output import print_json, say, table
-from api.cli.session import administer
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
 from api.client.progress import shown

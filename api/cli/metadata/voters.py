@@ -4,11 +4,11 @@ from pathlib import Path
 
 import click
 
-from api.cli.local.new_node import free_addresses
+from api.admin.session import operate_members
 from api.cli.options import config_of, dir_option, yes_option
 from api.cli.output import confirm, say
-from api.cli.session import operate_members
-from api.cli.sharing import certify_node
+from api.host.new_node import free_addresses
+from api.host.sharing import certify_node
 from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp

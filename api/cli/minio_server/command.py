@@ -14,10 +14,6 @@ from typing import Any
 import click
 
 from api.cli.declarations.at_start import apply_at_start, apply_option
-from api.cli.local.first_start import checked_root_key
-from api.cli.local.folders.folder_set import FolderSet
-from api.cli.local.foreground import Step
-from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.arguments import ServerCommand, ServerFile, read_server_file
 from api.cli.minio_server.buckets import default_buckets
@@ -41,6 +37,10 @@ from api.cli.minio_server.steps import (
 from api.cli.options import apis_option, copies_option
 from api.cli.output import say
 from api.client.endpoint import directory_of
+from api.host.first_start import checked_root_key
+from api.host.folders.folder_set import FolderSet
+from api.host.foreground import Step
+from api.host.run import run_on_folders
 from api.minio_config.guards import given_parity, refuse_less_parity, refuse_unobeyed
 from api.minio_config.settings import PROTECTING, given_settings
 from api.minio_config.stored import hand_over, read_stored
@@ -284,7 +284,7 @@ def _create(given: dict[str, Any], found: FolderSet, **fields: Any) -> None:
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
-    from api.cli.local.member_dirs import separate_members  # a server with one folder would keep it in memory
+    from api.host.member_dirs import separate_members  # a server with one folder would keep it in memory
 
     try:
         return separate_members(config, folders)

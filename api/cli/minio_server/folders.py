@@ -9,12 +9,12 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-from api.cli.local.folders.folder import Access
-from api.cli.local.folders.folder_set import HANG_S, PATIENCE_S
-from api.cli.local.folders.own_files import config_in, read_copy, read_files
-from api.cli.local.named_paths import start_as_owner
 from api.cli.minio_server.ranges import expand_ranges
 from api.cli.options import shape_of
+from api.host.folders.folder import Access
+from api.host.folders.folder_set import HANG_S, PATIENCE_S
+from api.host.folders.own_files import config_in, read_copy, read_files
+from api.host.owner import start_as_owner
 from api.operations.names import invalid_bucket
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from api.cli.doubts import has_placeholder
-from api.cli.local.first_start import checked_root_key, root_key
+from api.host.first_start import checked_root_key, root_key
 from api.minio_config.variables import Variables, docker_secret
 from cluster.config import Config
 from cluster.disk import write_file

@@ -1,4 +1,4 @@
-"""What `trilith server` creates as soon as its cluster takes writes (`api.cli.local.foreground.Step`)."""
+"""What `trilith server` creates as soon as its cluster takes writes (`api.host.foreground.Step`)."""
 
 import json
 from collections.abc import Sequence

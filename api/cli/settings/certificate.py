@@ -7,11 +7,11 @@ import msgspec
 from cryptography import x509
 
 from api.cli.grammar import Verbs
-from api.cli.local.first_start import advice_for_clients, https_settings, plain_port_warning
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
-from api.cli.restarts import Restarts
-from api.cli.sharing import Sharing
+from api.host.first_start import advice_for_clients, https_settings, plain_port_warning
+from api.host.restarts import Restarts
+from api.host.sharing import Sharing
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, SETTING, read_item
 from cluster.config import Config
 from cluster.errors import Refused

@@ -13,11 +13,11 @@ import msgspec
 
 from api.cli.doubts import has_placeholder, size_doubt
 from api.cli.grammar import Verbs
-from api.cli.local.named_paths import prepare_folder
 from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
-from api.cli.restarts import Restarts
-from api.cli.sharing import Sharing
+from api.host.owner import prepare_folder
+from api.host.restarts import Restarts
+from api.host.sharing import Sharing
 from api.host_sync.items import SETTING
 from cluster.config import Config, toml_value
 from cluster.errors import Refused

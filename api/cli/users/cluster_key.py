@@ -3,7 +3,7 @@
 A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
 stored secrets are encrypted again with it. The former key is kept, and still decrypts temporary credentials. So every
 process can decrypt every secret, even while the hosts are changed one after another. From level 3 on, each step reaches
-all hosts (`api.cli.sharing`).
+all hosts (`api.host.sharing`).
 """
 
 import secrets
@@ -17,15 +17,15 @@ from pathlib import Path
 import click
 import msgspec
 
+from api.admin.session import operate
 from api.backup.opening import open_destination
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
-from api.cli.session import operate
-from api.cli.sharing import Sharing
 from api.client.progress import shown
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
+from api.host.sharing import Sharing
 from api.host_sync.items import CLUSTER_KEY
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from api.kms.registry import reseal_named_keys

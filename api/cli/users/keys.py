@@ -191,7 +191,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     config = config_of(directory)  # after the file, which perhaps only root can read
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
-    from api.cli.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
+    from api.host.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
     from api.host_sync.items import ROOT_KEY
 
     sharing = Sharing(config)

@@ -1,4 +1,4 @@
-"""The folders of this host in the status, as its supervisor sees them (`api.cli.local.folders`)."""
+"""The folders of this host in the status, as its supervisor sees them (`api.host.folders`)."""
 
 from contextlib import suppress
 

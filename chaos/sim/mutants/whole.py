@@ -8,10 +8,10 @@ from typing import Any
 from unittest.mock import patch
 
 from api.backup import saved, stores
-from api.cli.hosts import newcomer
 from api.data.replica_reader import Sink
 from api.data.stripe_reader import StripeReader
 from api.data.stripe_sources import Window
+from api.host.joining import newcomer
 from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S
 from chaos.sim.mutants.mutant import Faulty, mutant

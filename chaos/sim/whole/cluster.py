@@ -12,8 +12,8 @@ import msgspec
 import trio
 from msgspec.structs import replace as changed
 
-from api.cli.local.first_start import ROOT_VARIABLES
 from api.client.endpoint import Access
+from api.host.first_start import ROOT_VARIABLES
 from chaos.combined.site import TIMINGS
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.load.load import PART_BYTES

@@ -6,9 +6,9 @@ import re
 import trio
 from msgspec import convert
 
+from api.admin import session
 from api.admin.action import Admin
 from api.admin.disks.movement import why_needed
-from api.cli import session
 from api.cli.disks import classes
 from api.cli.local.process import _outage
 from api.operator.schema import StatusFacts

@@ -5,8 +5,8 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.cli import sharing
-from api.cli.hosts.invitation import certificate_for
+from api.host import sharing
+from api.host.joining.invitation import certificate_for
 from api.host_sync.follower import HostSync
 from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.local.member_dirs import spread_members
 from api.cli.main import main
 from api.cli.metadata import recover as command
+from api.host.member_dirs import spread_members
 from chunkd.store.contents import replicas
 from chunkd.store.layout import Layout, flat, prepare, read_format
 from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.cli.local.first_start import ROOT_VARIABLES
+from api.host.first_start import ROOT_VARIABLES
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
 from tests.api.backup.site import running_site

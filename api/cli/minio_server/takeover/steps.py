@@ -32,8 +32,6 @@ from api.cli.importing.minio_drives.survey import Survey, fingerprint, survey
 from api.cli.importing.minio_drives.volume import Volume
 from api.cli.importing.minio_drives.whole import Outcome, import_volume
 from api.cli.importing.report import Report, Total, progress
-from api.cli.local.folders.folder_set import FolderSet, require_rights
-from api.cli.local.up import run_on_folders
 from api.cli.minio_server import settings
 from api.cli.minio_server.folders import check_usable
 from api.cli.minio_server.steps import store_targets
@@ -44,6 +42,8 @@ from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
+from api.host.folders.folder_set import FolderSet, require_rights
+from api.host.run import run_on_folders
 from api.minio_config.guards import unobeyed
 from api.minio_config.settings import given_settings
 from api.minio_config.stored import write_stored

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from api.admin.hosts.places import MemberPlace, describe_survival, find_lost, member_to_move, publish_addresses
-from api.cli.hosts.invite import follow_members
 from api.data.nodes import NodeState
+from api.host.joining.invite import follow_members
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.errors import Refused
 from metaraft.protocol.commands.disks import RegisterDisk

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.disks.add import find_unfinished
-from api.cli.local.up import _with_chunkds
 from api.cli.main import main
+from api.host.run import _with_chunkds
 from cluster.config import FILE_NAME, Config, load
 from cluster.local.create import Shape
 from cluster.local.sections import remove_section

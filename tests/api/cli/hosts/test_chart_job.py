@@ -7,7 +7,7 @@ import click
 import pytest
 
 from api.cli.hosts.chart_job import ApiServer, bytes_of, create_secret
-from api.cli.hosts.shared_secret import read_secret
+from api.host.joining.shared_secret import read_secret
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import server  # noqa: F401 - a fixture
 

@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.local import first_start, up
 from api.cli.main import main
 from api.cli.minio_server import command
 from api.cli.minio_server.folders import expand, foreign_folders
+from api.host import first_start
+from api.host import run as up
 from api.minio_config.stored import write_stored
 from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
@@ -273,8 +274,8 @@ def test_a_console_that_other_machines_reach_gets_the_certificate_too(started, m
 
 
 def test_a_public_url_is_refused_before_the_cluster_opens_to_hosts(monkeypatch):
-    monkeypatch.setattr("api.cli.hosts.opening.listens_on_all_addresses", lambda _port: True)
-    monkeypatch.setattr("api.cli.hosts.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
+    monkeypatch.setattr("api.host.joining.opening.listens_on_all_addresses", lambda _port: True)
+    monkeypatch.setattr("api.host.joining.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
     for name in ("public.crt", "private.key"):
         Path(name).touch()
     run("server d --certs-dir .")

@@ -9,10 +9,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.admin.hosts.places import MemberPlace
-from api.cli.hosts.invitation import config_for
 from api.cli.main import main
 from api.cli.monitoring import targets
 from api.cli.monitoring.targets import find_targets, unreachable
+from api.host.joining.invitation import config_for
 from api.operator.metrics.token import derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load

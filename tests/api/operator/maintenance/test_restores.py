@@ -7,7 +7,7 @@ import trio
 
 from api.admin import requested_work
 from api.admin.schema import BackupGet, Extracted
-from api.cli.local.up import _stop_requested_work
+from api.host.run import _stop_requested_work
 from api.operator.maintenance import backups
 from api.operator.maintenance.backups import latest_restore, run_restore
 from cluster.config import FILE_NAME, dump

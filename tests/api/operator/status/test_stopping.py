@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.cli.local import readiness
+from api.host import readiness
 from api.operator.schema import ServiceFacts
 from api.operator.status import host_checks, services
 from metaraft.protocol.commands.buckets import SetScheme

@@ -1,0 +1,299 @@
+"""One given folder. Its drive may be missing, full, read-only or frozen, or hang, at any time.
+
+Each access runs in a thread that can be abandoned. Reads and writes have a thread each, because a frozen drive can
+still be read. Nothing reaches the drive while nothing changes, so it can sleep.
+"""
+
+import errno
+import os
+import re
+import socket
+import stat
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from api.host.folders.own_files import Copy, Files, config_in, put_file, read_copy, read_files, write_copy
+from api.host.folders.places import Contents, Mount
+from chunkd.store.layout import FolderFormat, read_format
+from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
+from cluster.disk import is_named, sync_directory
+from cluster.errors import Refused
+from cluster.installed import ProgramReplaced
+from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
+from cluster.local.supervisor import PID_FILE, take_lock
+from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
+from cluster.volumes import depth_of, is_mount_point
+from cluster.work_folder import COPY_FILE, INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
+
+_NODE = re.compile(r"(meta|chunk)-[0-9]+")
+_SECRET = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
+_ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
+
+
+@dataclass(frozen=True)
+class Look:
+    """What a folder has. `written` names the files that are younger than the copy. `disks` and `nodes`, the folders of
+    nodes that are not empty, are keyed by their inner paths."""
+
+    identity: str = ""
+    copy: Copy | None = None
+    files: Files = field(default_factory=dict, repr=False)
+    written: frozenset[str] = frozenset()
+    disks: dict[str, FolderFormat] = field(default_factory=dict)
+    nodes: frozenset[str] = frozenset()
+    mount: Mount | None = None
+    is_empty: bool = True
+    replacing: frozenset[str] = frozenset()
+    """The members whose replacement is not finished."""
+
+    @property
+    def config(self) -> Config | None:
+        """The configuration in the copy, or else in the plain file."""
+        return config_in(self.copy.files if self.copy else self.files)
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster to which the folder belongs, if any. A recovery changes only the disks of further folders."""
+        ids = [disk.cluster_id for disk in self.disks.values()]
+        named = config.cluster_id if (config := self.config) else ""
+        return named if named in ids else min(ids, default=named)
+
+
+class Access:
+    """One access to a drive at a time, and the error of the last one."""
+
+    def __init__(self) -> None:
+        self.error: Exception | None = None
+        self._thread = threading.Thread()
+        self._began = 0.0
+
+    @property
+    def hangs(self) -> bool:
+        return self._thread.is_alive()
+
+    def start(self, work: Callable[[], None]) -> "Access":
+        """Does nothing while an earlier access hangs."""
+
+        def run() -> None:
+            try:
+                work()
+            except Exception as error:  # noqa: BLE001 - reported by the thread that waits
+                self.error = error
+            else:
+                self.error = None
+
+        if not self.hangs:
+            use_one_heap()  # the roles are forks of this process
+            self._thread, self._began = threading.Thread(target=run, daemon=True), time.monotonic()
+            self._thread.start()
+        return self
+
+    def wait(self, seconds: float) -> None:
+        """Wait until the access has ended, or has taken that long."""
+        if self.hangs:
+            self._thread.join(max(0.0, self._began + seconds - time.monotonic()))
+        if isinstance(self.error, ProgramReplaced):  # no fault of the drive
+            raise self.error
+
+
+class Folder:
+    """`known` has the files as they were last accepted or written. The methods block, and raise OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.reading, self.writing = Access(), Access()
+        self.known: Files | None = None
+        self._look = Look()
+        self._lock: int | None = None
+        self._published: tuple[Endpoints | None] | None = None
+
+    @property
+    def look(self) -> Look:
+        """The result of the last `read`; empty if that has failed or hangs."""
+        return Look() if self.reading.hangs or self.reading.error else self._look
+
+    @property
+    def hangs(self) -> bool:
+        return self.reading.hangs or self.writing.hangs
+
+    @property
+    def is_missing(self) -> bool:
+        return isinstance(self.reading.error, FileNotFoundError)
+
+    @property
+    def problem(self) -> str:
+        """Why the folder does not work, as the end of a sentence; empty if it does."""
+        if self.hangs:
+            return "hangs" if self.reading.hangs else "takes no writes, because its drive hangs or is frozen"
+        if self.is_missing:
+            return "is missing"
+        for error, verb in ((self.reading.error, "read"), (self.writing.error, "written")):
+            if error is not None:
+                return f"cannot be {verb} ({getattr(error, 'strerror', None) or error})"
+        return ""
+
+    def contents(self, config: Config) -> Contents:
+        """The nodes of a cluster in this folder. Does not block."""
+        look = self.look
+        if look.cluster_id not in ("", config.cluster_id):
+            return Contents(is_empty=False)
+        found = {node.name: node.name for node in config.nodes if node.name in look.nodes}
+        for inner, disk in look.disks.items():
+            found |= {
+                node.name: inner for node in config.chunkd if disk.disk_id == node.disk_id or disk.node == node.name
+            }
+        return Contents(found, look.mount, look.is_empty or look.copy is not None, self.reading.hangs)
+
+    def read(self) -> None:
+        """Lock the folder if it has a lock file, and look at it. Raises also as `take_lock`."""
+        try:
+            if self._lock is not None and not is_named(self.path / RUN_NAME / LOCK_FILE, self._lock):
+                self.release()
+            if self._lock is None:
+                with suppress(FileNotFoundError):
+                    self._lock = take_lock(self.path / RUN_NAME, creates=False)
+                    if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server left without `withdraw`
+                        os.environ[CRASHED_VARIABLE] = "1"
+            look = _look_at(self.path)
+        except OSError:
+            self.release()  # the drive must be free to be unmounted
+            raise
+        if look.identity != self._look.identity or (look.copy is None) > (self._look.copy is None):
+            self.known = self.writing.error = None
+        self._look = look
+
+    def claim(self) -> None:
+        """Lock the folder, and check that it takes writes. Raises also as `take_lock`."""
+        with suppress(FileNotFoundError):  # fails on a read-only drive, and waits for a frozen one
+            os.rmdir(self.path / ".trilith-probe")
+        if self._lock is None:
+            if self.path.name == INNER_NAME:
+                self.path.mkdir(exist_ok=True)
+            (self.path / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
+            self._lock = take_lock(self.path / RUN_NAME)
+
+    def store(self, copy: Copy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
+        """Make the files equal to those in `copy`. A content that would be lost stays as `NAME.damaged`."""
+        _require_same(self.path, (look := self._look).identity)
+        self.claim()
+        known = self.known = {} if self.known is None else self.known
+        for name in sorted({*look.files, *copy.files} - {*spared}):
+            found, wanted = look.files.get(name), copy.files.get(name)
+            if found != wanted:
+                if found and found != known.get(name):
+                    put_file(self.path, f"{Path(name).name}.damaged", found)
+                put_file(self.path, name, wanted)
+            known.pop(name, None)
+            known.update({} if wanted is None else {name: wanted})
+        if keeps_copy and look.copy != copy:
+            write_copy(self.path, copy)
+
+    def settle(self, copy: Copy) -> None:
+        """Write a copy that has the files of the last `store`."""
+        _require_same(self.path, self._look.identity)
+        write_copy(self.path, copy)
+
+    def publish(self, endpoints: Endpoints | None) -> None:
+        """Show scripts the pid and the endpoints of a host that runs from a work folder, as far as there is space."""
+        if self._published != (endpoints,):
+            with suppress(OSError):
+                (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
+                write_pid(self.path / RUN_NAME / PID_FILE, os.getpid())
+                if endpoints is not None:
+                    write_endpoints(self.path, endpoints)
+                self._published = (endpoints,)
+                sync_directory(self.path / RUN_NAME)  # the pid file shows a power cut to the next start
+
+    def withdraw(self) -> None:
+        """Undo `publish`."""
+        if self._published is not None:
+            (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
+            remove_pid(self.path / RUN_NAME / PID_FILE)
+
+    def release(self) -> None:
+        lock, self._lock, self._published = self._lock, None, None
+        if lock is not None:
+            with suppress(OSError):
+                os.close(lock)
+
+    def mend_modes(self) -> list[str]:
+        """Close the keys and the data to other users. Returns the names of the keys that stay open."""
+        look = self._look
+        names = [*filter(_SECRET.fullmatch, (*look.files, COPY_FILE))]
+        names += [FILE_NAME] * bool(look.config and look.config.has_secrets)
+        for name in (RUN_NAME, "audit", *look.nodes):
+            _close(self.path / name, 0o077)
+        _close(self.path / FILE_NAME, 0o022)
+        _close(self.path / "metrics.token", 0o007)
+        return sorted(name for name in names if not _close(self.path / name, 0o077))
+
+    def check_sockets(self, config: Config) -> None:
+        """Raises OSError if sockets and pid files cannot be in this folder."""
+        run = self.path / RUN_NAME
+        listens = [node.listen for nodes in (config.member, config.chunkd) for node in nodes]
+        paths = [self.path / one.removeprefix("unix:") for one in listens if one.startswith(f"unix:{RUN_NAME}/")]
+        if not is_private(run.resolve(), os.geteuid()):
+            raise PermissionError(errno.EPERM, "the folder is not private")
+        if any(len(bytes(one)) > UNIX_PATH_BYTES_MAX for one in paths):
+            raise OSError(errno.ENAMETOOLONG, "the path is too long for sockets")
+        trial = run / "trial"
+        try:
+            trial.unlink(missing_ok=True)
+            trial.write_bytes(os.urandom(256 * 1024))  # as much as all pid files take
+            if paths:
+                trial.unlink()
+                with socket.socket(socket.AF_UNIX) as probe:
+                    probe.bind(str(trial))
+        finally:
+            trial.unlink(missing_ok=True)
+
+
+def _look_at(folder: Path) -> Look:
+    if (outer := _standing_for(folder)) != folder:
+        return Look(identity_of(outer), mount=_mount_of(outer))
+    identity, names, copy = identity_of(folder), os.listdir(folder), read_copy(folder)
+    files, disks, nodes, written = read_files(folder, copy.files if copy else ()), {}, set(), set()
+    for name in (".", *filter(_NODE.fullmatch, names)):
+        with suppress(Refused, OSError):
+            nodes |= {name} if name != "." and os.listdir(folder / name) else set()
+            disks[name] = read_format(folder / name)
+    for name in (name for name in files if copy and files[name] != copy.files.get(name)):
+        with suppress(OSError):
+            if (folder / name).stat().st_mtime_ns >= (folder / COPY_FILE).stat().st_mtime_ns:
+                written.add(name)
+    mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
+    replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
+    _require_same(folder, identity)  # the mount point below must not be recorded as the place of these nodes
+    return Look(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
+
+
+def _standing_for(folder: Path) -> Path:
+    """A new drive in place of one of MinIO lacks the inner folder, and counts as empty."""
+    return folder.parent if folder.name == INNER_NAME and not os.path.lexists(folder) else folder
+
+
+def _mount_of(folder: Path) -> Mount:
+    if folder.name == INNER_NAME and not is_mount_point(folder):
+        folder = folder.parent
+    return Mount(depth_of(folder), is_mount_point(folder))
+
+
+def _require_same(folder: Path, identity: str) -> None:
+    if identity_of(_standing_for(folder)) != identity:
+        raise OSError(errno.ESTALE, "a drive was mounted or unmounted just now")
+
+
+def _close(path: Path, bits: int) -> bool:
+    """Remove permissions, and return whether they are gone. The target of a link is not Trilith's own."""
+    try:
+        if (mode := path.lstat().st_mode) & bits and not stat.S_ISLNK(mode):
+            path.chmod(stat.S_IMODE(mode) & ~bits)
+            return not path.lstat().st_mode & bits
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return True

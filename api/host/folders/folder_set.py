@@ -1,0 +1,470 @@
+"""All folders on which a host runs, and the one state of its small files. All methods block.
+
+* No folder is the first. The newest copy counts, together with the changes of the plain files in any folder.
+* The folder of a fork is neither used nor changed. No cluster key is dropped unless this history has removed it.
+* The processes run from `base`. That is the given folder if there is only one and it can have sockets, and otherwise a
+  work folder.
+* `trilith up` has one folder, keeps no copies unless the folder has them, and takes its disks from `cluster.toml`.
+"""
+
+import os
+import re
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from api.host.folders import forks
+from api.host.folders.folder import Folder
+from api.host.folders.own_files import (
+    CLUSTER_KEY,
+    KEYS,
+    Copy,
+    Files,
+    config_in,
+    drops_all_keys,
+    is_damaged,
+    is_superseded,
+    keys_in,
+    put_file,
+    read_files,
+)
+from api.host.folders.places import Contents, Placement, Server, place
+from api.host.folders.work import set_keys, set_link, work_folder
+from cluster.config import FILE_NAME, MISSING, Config, load
+from cluster.disk import is_read_only
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.local.endpoints import read_endpoints
+from cluster.local.hints import recover
+from cluster.local.hosts import is_open_to_hosts
+from cluster.local.sections import Document, edit_config
+from cluster.local.supervisor import announced
+from cluster.local.takeover import outer_folder
+from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, path_key
+
+HANG_S = 5.0
+"""The host goes on without a folder that takes longer, until it responds (chosen)."""
+
+PATIENCE_S = 60.0
+"""How long a start waits for folders that it cannot do without: drives may have to spin up (chosen)."""
+
+_FORK = "a copy of this server that has run on its own"
+
+_SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")  # `cluster.local.create.socket_folder`
+
+type Finding = tuple[str, str, tuple[str, ...]]
+
+
+class FolderSet(ExitStack):
+    """Holds the locks of the folders until the end of its context. `check` raises Refused for a folder that must not be
+    used."""
+
+    def __init__(self, paths: Sequence[Path], *, is_server: bool, check: Callable[[Path], None]) -> None:
+        super().__init__()
+        self.folders = [Folder(path) for path in paths]
+        self.is_server = self.keeps_copies = is_server
+        self.base = self.home = paths[0]
+        self._check = check
+        self._copy = Copy()
+        self._in_work: Files = {}
+        self._placement = Placement({}, {}, {str(paths[0])}, [])
+        self._notes: dict[str, None] = {}
+        self._mistaken: set[Folder] = set()
+
+    @property
+    def own(self) -> list[Folder]:
+        """The folders that have data of this host, or are to get some."""
+        return [one for one in self.folders if str(one.path) in self._placement.own and one.look.identity]
+
+    def folder_of(self, node: str) -> Folder | None:
+        """The given folder of a member or a disk."""
+        found = self._placement.places.get(node)
+        return next((one for one in self.folders if found and str(one.path) == found.folder), None)
+
+    def open(self, create: Callable[[], object]) -> None:
+        """Lock the folders, mend their small files, and set `base`. If no folder has a cluster, `create` makes one in
+        the first. Raises Refused, Unavailable (DriveHangs), OSError."""
+        self.callback(self._release)
+        self._read_first()
+        if not any(one.look.copy or FILE_NAME in one.look.files for one in self.folders):
+            self._create(create)
+        self._choose_copy()
+        for one in self._of_cluster():
+            self._take_changes(one, is_start=True)
+        self._place()
+        self._refuse_placement()
+        self._write(self._mend_modes, is_start=True)
+        if len(self.folders) == 1 and self.can_run_in_place():
+            self.enter_context(announced(self.base / RUN_NAME))
+        else:
+            self.use_work_folder()
+        self.refresh(marks=True)
+
+    def can_run_in_place(self) -> bool:
+        """Whether the only folder takes its mended files, the sockets and the pid files."""
+        (one,) = self.folders
+        if not one.hangs:
+            with suppress(OSError):
+                if self.keeps_copies:
+                    one.store(self._copy, keeps_copy=True, spared=self._spared(one))
+                one.check_sockets(self._config if not self.is_server else self._relocated())
+                return not one.mend_modes()
+        return False
+
+    def use_work_folder(self) -> None:
+        """Change `base` to a work folder. No process may run."""
+        self.base = self.enter_context(work_folder([one.look.identity for one in self.own]))
+        self._in_work = read_files(self.base)
+        self._fill_work_folder()
+        self._link()
+
+    def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
+        """Look at all folders, follow the changes of files and drives, and store the result in each folder. Returns why
+        no drive has it, or nothing. With `trusts_base`, the changes in `base` are known to be no damage. A start and
+        a stop set `marks`, so that the folders differ from those of any copy."""
+        if not self.keeps_copies and not is_work_folder(self.base):
+            return ""
+        busy = {one for one in self.folders if one.hangs}
+        self._read(Folder.read, HANG_S)
+        if is_work_folder(self.base) or trusts_base:
+            self._take_base()
+        for one in self._of_cluster():
+            if one not in busy:
+                self._take_changes(one, is_start=False)
+        self._fill_work_folder()
+        self._place()
+        if self.is_server and self._relocated() != self._config:
+            with suppress(Unavailable):  # a command changes the file, and this is repeated after it
+                edit_config(str(self.base), self._relocate)
+                self._take_base()
+        if marks and len(self.folders) > 1:
+            self._copy = forks.successor(self._copy)
+        self._write(self._store)
+        self._settle(busy)
+        self._link()
+        problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
+        return "" if any(not one.problem for one in self.own) else "; ".join(problems)
+
+    def findings(self) -> list[Finding]:
+        """What the status shows. Does not block."""
+        found: list[Finding] = []
+        for one in self.folders:
+            disks = [node.name for node in self._config.chunkd if self.folder_of(node.name) is one]
+            if one.problem:
+                found.append(self.problem_of(one))
+            elif one.look.cluster_id not in ("", self._config.cluster_id):
+                found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
+            elif self._is_fork(one):
+                text = (
+                    f"the folder {one.path} has another history than the other folders, and is not used. If it is from "
+                    f"{_FORK}, move its content away, and it is filled anew. If the others were set back, keep it: it "
+                    "has the later changes"
+                )
+                found.append(("degraded", text, ()))
+            elif one not in self.own and disks:
+                text = (
+                    f"the folder {one.path} is empty, and looks like a mount point without its drive. Mount the drive"
+                )
+                found.append(("degraded", f"{text}, or use the folder as it is", ("disk", "replace", disks[0])))
+            elif one in self._mistaken:
+                text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
+                found.append(("degraded", text, ()))
+        absent = [node.name for node in self._config.chunkd if node.directory.startswith(f"{MISSING}/")]
+        if absent and not any(one.reading.hangs for one in self.folders):
+            found.append(("degraded", f"none of the given folders has {', '.join(absent)}", ()))
+        return [*found, *(("advice", text, ()) for text in self._notes)]
+
+    def problem_of(self, folder: Folder) -> Finding:
+        """The finding about a folder that does not work."""
+        advice = ". Mount its drive again, or an empty one there" * (folder.is_missing and len(self.folders) > 1)
+        return "degraded", f"the folder {folder.path} {folder.problem}{advice}", ()
+
+    def recovery(self) -> str:
+        """The command that makes a cluster from what is left in the folders. Does not block."""
+        found = [one for one in self.folders if one.look.disks] or self.folders
+        disks = [str(one.path / inner) for one in found[1:] for inner in one.look.disks]
+        members = [str(one.path) for one in found[:3]] if len(found) > 1 else []
+        return recover(str(found[0].path), disks, members)
+
+    # ---- the start
+
+    def _read_first(self) -> None:
+        def read(one: Folder) -> None:
+            self._check(one.path)
+            one.read()
+
+        self._read(read, HANG_S)
+        if sum(bool(one.look.config) for one in self.folders) < max(2, len(self.folders) - 1):
+            for one in self.folders:
+                one.reading.wait(PATIENCE_S)
+        _raise_refusals(one.reading.error for one in self.folders)
+        is_new = not any(one.look.config for one in self.folders)
+        for one in self.folders:  # a mount point without its drive often belongs to root
+            if not one.hangs and (is_new or one.look.config):
+                require_rights(one.path)
+
+    def _create(self, create: Callable[[], object]) -> None:
+        for one in self.folders:  # a folder that does not respond is not empty
+            if one.reading.hangs:
+                raise Unavailable("DriveHangs", f"{one.path} hangs, and no other folder has a cluster")
+            if one.reading.error and not isinstance(one.reading.error, FileNotFoundError):
+                raise one.reading.error
+        first = self.folders[0]
+        first.path.mkdir(parents=True, exist_ok=True)
+        first.claim()
+        with announced(first.path / RUN_NAME):
+            create()
+        self._read(Folder.read, PATIENCE_S)
+
+    def _choose_copy(self) -> None:
+        owners = {one.look.cluster_id: one.path for one in self.folders if one.look.cluster_id}
+        if len(owners) > 1:
+            names = " and ".join(map(str, owners.values()))
+            advice = "give the folders of one. After a recovery, `trilith disk add` takes a folder of the old cluster"
+            raise Refused("BadFolder", f"{names} belong to different clusters; {advice}")
+        looks = [one.look for one in self.folders if one.look.config]
+        looks = [look for look in looks if look.config and look.config.cluster_id in owners] or looks
+        for one in () if looks else self.folders:
+            if one.look.copy or FILE_NAME in one.look.files:
+                load(one.path / FILE_NAME)  # names the cause
+        if not looks:
+            raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery()}")
+        if (chosen := forks.choose(looks)) is None:
+            uses = ", ".join(f"{one.path} at {_time_of(one.look.copy)}" for one in self.folders if one.look.copy)
+            raise Refused(
+                "BadFolder",
+                f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
+                "Nothing was changed. Move the content of the copy's folders away, and start again. If those had "
+                "most of the metadata, that start names the recovery",
+            )
+        self._copy = chosen
+        self.keeps_copies |= any(look.copy for look in looks)
+
+    def _refuse_placement(self) -> None:
+        if not self.is_server:
+            return
+        config, first = self._config, dict[str, Path]()
+        contents = {one.path: self._contents(one) for one in self.folders}
+        for path, found in contents.items():
+            for name in found.nodes:
+                if first.setdefault(name, path) != path:
+                    raise Refused(
+                        "SameDisk", f"{first[name]} and {path} both have {name}; give only the one that was in use last"
+                    )
+        lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
+        if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
+            problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
+            problems += "".join(f"; {one.path} has another history" for one in self.folders if self._is_fork(one))
+            raise Refused(
+                "NoMetadata",
+                f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, and give all "
+                f"folders. If they are lost, run {self.recovery()}",
+            )
+        for spare in self._placement.spare:
+            raise Refused("ShapeFixed", f"{spare} is no disk of this host: start without it, and `trilith disk add` it")
+
+    def _mend_modes(self, one: Folder) -> None:
+        try:
+            one.claim()
+        finally:
+            if names := one.mend_modes():
+                self._note(
+                    f"other users can read {', '.join(names)} in {one.path}, and the modes cannot be changed; limit "
+                    "the access to that folder (SMB: mount it with `file_mode=0600,dir_mode=0700`)"
+                )
+
+    # ---- the files
+
+    @property
+    def _config(self) -> Config:
+        config = config_in(self._copy.files)
+        assert config is not None, "only a valid configuration is taken"
+        return config
+
+    def _of_cluster(self) -> list[Folder]:
+        return [
+            one for one in self.folders if one.look.cluster_id == self._config.cluster_id and not self._is_fork(one)
+        ]
+
+    def _is_fork(self, one: Folder) -> bool:
+        """A recovery gives a folder of the old cluster a new use, whatever its copy says."""
+        copy, config = one.look.copy, one.look.config
+        if copy is None or config is None or config.cluster_id != self._config.cluster_id:
+            return False
+        return not forks.knows(self._copy, copy)
+
+    def _contents(self, one: Folder) -> Contents:
+        return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self._config)
+
+    def _take_changes(self, one: Folder, *, is_start: bool) -> None:
+        """Take the files that somebody has changed in a folder, unless they have also changed elsewhere."""
+        look = one.look
+        if one.known is None:
+            one.known = dict(look.copy.files if look.copy else look.files)
+            if look.copy is None or look.copy.generation not in (*self._copy.history, self._copy.generation):
+                self._keep_unknown_keys(one.known.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
+        self._mistaken.discard(one)
+        for name in sorted({*one.known, *look.files}):
+            before, found, file = one.known.get(name), look.files.get(name), one.path / name
+            if found == before:
+                continue
+            is_routine = not is_start and one.path == self.base and name not in (FILE_NAME, *KEYS) and found != b""
+            is_routine |= found is None and is_superseded(name, look.files, look.written)
+            if found != self._copy.files.get(name):
+                if not is_routine and is_damaged(name, before, found, was_written=name in look.written):
+                    self._note(f"{file} was {'missing' if found is None else 'damaged'}, so its copy is used")
+                    continue
+                if name == FILE_NAME and config_in(look.files) is None:
+                    if is_start:
+                        _refuse_mistake(file)
+                    self._mistaken.add(one)
+                    continue
+                if before != self._copy.files.get(name):
+                    self._note(f"the change of {file} is not used, because another folder has a newer version")
+                    continue
+                if name == CLUSTER_KEY and before and found and drops_all_keys(before, found):
+                    self._change({f"{name}.replaced-{int(time.time())}": before})
+                    self._note(f"{file} has another key; the former one stays in {name}.replaced-*")
+                self._change({name: found})
+            one.known = _changed(one.known, {name: found})
+
+    def _keep_unknown_keys(self, found: bytes, file: Path) -> None:
+        kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
+        if keys_in(found).difference(*map(keys_in, kept)):
+            self._change({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
+            self._note(f"{file} had a key that the other folders lack; that file stays as {CLUSTER_KEY}.replaced-*")
+
+    def _take_base(self) -> None:
+        """Only Trilith writes to a work folder, so its changes are no damage."""
+        before = self._in_work if is_work_folder(self.base) else self._copy.files
+        found = self._in_work = read_files(self.base, before)
+        if config_in(found) is not None and all(name in found for name in KEYS if name in before):
+            self._change({name: found.get(name) for name in {*before, *found} if found.get(name) != before.get(name)})
+
+    def _fill_work_folder(self) -> None:
+        if is_work_folder(self.base):
+            for name in {*self._in_work, *self._copy.files}:
+                if (content := self._copy.files.get(name)) != self._in_work.get(name):
+                    put_file(self.base, name, content)
+            self._in_work = self._copy.files
+
+    def _change(self, files: dict[str, bytes | None]) -> None:
+        new = replace(self._copy, files=_changed(self._copy.files, files))
+        if self._placement.places:
+            new = replace(new, places=self._placement.places)
+        if new != self._copy or not new.generation:
+            self._copy = forks.successor(new)
+
+    def _settle(self, busy: set[Folder]) -> None:
+        """Record that the folders have stored the present generation. The `busy` ones were writing another."""
+        if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
+            stored = [one for one in self.own if not one.problem and one not in busy]
+            nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
+            members = {node.name for node in self._config.member} & self._placement.places.keys()
+            if 2 * len(members & nodes) > len(members):
+                self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
+                for access in [one.writing.start(partial(one.settle, self._copy)) for one in stored]:
+                    access.wait(HANG_S)
+
+    def _store(self, one: Folder) -> None:
+        one.store(self._copy, keeps_copy=self.keeps_copies, spared=self._spared(one))
+        if is_work_folder(self.base):
+            try:
+                one.publish(read_endpoints(self.base, needs_api=False))
+            except TrilithError:
+                one.publish(None)
+
+    def _spared(self, one: Folder) -> list[str]:
+        return [FILE_NAME] * (one in self._mistaken)
+
+    def _note(self, text: str) -> None:
+        self._notes[text] = None
+
+    # ---- the drives
+
+    def _place(self) -> None:
+        if self.is_server:
+            config = self._config
+            nodes: list[Server] = [*config.chunkd, *config.member]
+            found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
+            # The folder of `trilith up --disk` may have only the configuration.
+            plain = {str(one.path) for one in self._of_cluster() if one.look.config and not one.look.disks}
+            plain &= {*found.spare}
+            spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
+            self._placement = found._replace(own=found.own | plain, spare=sorted(spare))
+        self._change({})
+
+    def _relocate(self, document: Document) -> None:
+        for section in (*document["member"], *document.get("chunkd", ())):
+            section["directory"] = self._placement.directories.get(section["name"], section["directory"])
+            section["listen"] = _SHARED_SOCKETS.sub(f"unix:{RUN_NAME}/", section["listen"])  # a copy would share them
+
+    def _relocated(self) -> Config:
+        self._relocate(document := msgspec.to_builtins(self._config))
+        return msgspec.convert(document, Config)
+
+    def _link(self) -> None:
+        """Choose the folder for the logs, and let commands find the work folder."""
+        if is_work_folder(self.base):
+            best = min(self.own, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None)
+            self.home = best.path if best else self.home
+            set_link(self.base / HOME_LINK, self.home)
+            ours = [one for one in self.folders if one.look.cluster_id in ("", self._config.cluster_id)]
+            paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
+            set_keys(self.base, {*(one.look.identity for one in ours), *map(path_key, paths)} - {""})
+
+    def _read(self, read: Callable[[Folder], None], seconds: float) -> None:
+        for access in [one.reading.start(partial(read, one)) for one in self.folders]:
+            access.wait(seconds)
+
+    def _write(self, write: Callable[[Folder], None], *, is_start: bool = False) -> None:
+        accesses = [one.writing.start(partial(write, one)) for one in self.own]
+        for seconds in (HANG_S, PATIENCE_S) if is_start else (HANG_S,):
+            if seconds == HANG_S or all(access.hangs for access in accesses):
+                for access in accesses:
+                    access.wait(seconds)
+        if is_start:
+            _raise_refusals(access.error for access in accesses)
+
+    def _release(self) -> None:
+        self._write(Folder.withdraw)
+        self._read(Folder.release, HANG_S)
+
+
+def _changed(files: Files, changes: dict[str, bytes | None]) -> Files:
+    return {name: content for name, content in (files | changes).items() if content is not None}
+
+
+def _time_of(copy: Copy) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(copy.generation / 1e9))
+
+
+def _raise_refusals(errors: Iterable[Exception | None]) -> None:
+    """The failure of a drive is no reason not to start. All other errors are."""
+    for error in errors:
+        if error is not None and not isinstance(error, OSError):
+            raise error
+
+
+def require_rights(folder: Path) -> None:
+    """Raises Refused (BadFolder) if this user has no right to write to a folder."""
+    existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
+    if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):
+        raise Refused(
+            "BadFolder",
+            f"user {os.getuid()} cannot write to {existing}: give {folder} to that user, or run as its owner "
+            f'(in a compose file: user: "{existing.stat().st_uid}")',
+        )
+
+
+def _refuse_mistake(file: Path) -> None:
+    try:
+        load(file)
+    except Refused as error:
+        raise Refused(
+            error.code, f"{error.message}. Correct the file, or delete it to get the last valid one"
+        ) from None

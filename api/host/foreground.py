@@ -1,0 +1,356 @@
+"""Runs a cluster in the foreground until a signal, and prints when it is ready or what is missing (`readiness`).
+
+A signal that was ignored when this process started (nohup, `&`) stays ignored.
+"""
+
+import contextlib
+import math
+import os
+import shlex
+import signal
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Literal
+
+import trio
+from msgspec.structs import replace
+
+from api.cli.output import say
+from api.client.endpoint import local
+from api.client.http import Client, decode
+from api.host import readiness
+from api.host.folders.folder_set import FolderSet
+from api.host.folders.monitor import LOOK_S, Care
+from cluster.config import FILE_NAME, Config, UnixAddress, address
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.identity import read_cluster_key
+from cluster.local.address import PENDING, lost_address
+from cluster.local.create import ensure_private_folder
+from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, Missing, write_endpoints
+from cluster.local.hints import program
+from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_change
+from cluster.local.log_pipe import LogPipe
+from cluster.local.shown_log import BackgroundWriter
+from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
+from cluster.local.systemd import notify
+from cluster.local.takeover import outer_folder
+from cluster.log import configure, redirect
+from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
+from cluster.process import release_memory
+
+READY_S = 120.0  # a start that takes longer prints a message, and continues
+_STATUS_S = 5.0  # timeout of one status request
+_PUBLISH_S = 45.0  # how long a start that has a quorum waits for the cluster to store a new address (chosen)
+_POLL_S = 0.1
+_RECHECK_S = 2.0  # while something is missing; the pace of `trilith status --watch`
+
+CONTACT_S = 5.0
+"""Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
+so an API process reads both from the members, which takes two or three seconds."""
+
+MIRRORS_S = 30.0
+"""How long a host that is otherwise ready waits for the first mirrors of its members (chosen: for slow machines)."""
+
+type Step = Callable[[Config, Endpoints], None]
+"""Work of a start that needs the cluster, such as creating buckets. It runs in a thread as soon as the cluster takes
+writes, before the host counts as ready or healthy. A TrilithError or OSError ends the host."""
+
+
+@contextlib.contextmanager
+def socket_folders(config: Config) -> Iterator[None]:
+    """Create private folders for the nodes' Unix sockets. On exit, remove the folders that are outside the cluster's
+    folder."""
+    listens = [member.listen for member in config.member] + [chunkd.listen for chunkd in config.chunkd]
+    places = {address(listen, config.base) for listen in listens}
+    folders = {Path(place.path).parent for place in places if isinstance(place, UnixAddress)}
+    for folder in folders:
+        ensure_private_folder(folder)
+    try:
+        yield
+    finally:
+        for folder in folders:
+            if not folder.is_relative_to(config.base):
+                with contextlib.suppress(OSError):  # not empty: others use it
+                    folder.rmdir()
+
+
+class _HostAddress:
+    """This host's address during one run of its processes. `whole` has the nodes of all hosts."""
+
+    def __init__(self, whole: Config, change: AddressChange | None) -> None:
+        self.left_out = readiness.left_out(whole)
+        self._whole = whole
+        self._change = change
+        self._failure = ""
+        self._patient_until = trio.current_time() + _PUBLISH_S
+
+    async def publish(self) -> None:
+        if self._change is not None:
+            from api.host.new_address import complete_change  # the supervisor would keep megabytes of modules
+
+            await complete_change(self._whole, self._change, self._note_failure)
+            self._change = None
+
+    def _note_failure(self, cause: str) -> None:
+        self._failure = cause
+
+    async def wait_changed(self) -> None:
+        """Return when a command has recorded another address, or the lost one is back."""
+        pause_s = LOOK_S / 2 if is_open_to_hosts(self._whole) else LOOK_S  # it may be opened while it runs
+        while pending_change(self._whole) in (None, self._change):
+            await trio.sleep(_RECHECK_S if self.left_out else pause_s)
+            if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
+                return
+
+    def added_to(self, found: Missing | str | None) -> Missing | str | None:
+        """A host is not ready until the cluster knows its address."""
+        if self._change is None or isinstance(found, str):
+            return found
+        if found is not None and not found.serves:
+            return replace(found, cluster=f"{found.cluster}\n  {PENDING}".strip())
+        text = f"the cluster does not know the new address yet{self._failure and ': '}{self._failure}"
+        return text if trio.current_time() < self._patient_until else Missing(True, found.nodes if found else {}, text)
+
+
+type Next = Literal["stop", "restart", "execute"]
+"""What follows the end of a host's nodes. They restart with another address or from a work folder. A server executes
+its command anew at SIGUSR2 (`api.minio_admin.service`)."""
+
+
+async def run(
+    supervisor: Supervisor,
+    whole: Config,
+    config: Config,
+    folders: FolderSet,
+    change: AddressChange | None,
+    steps: Sequence[Step],
+) -> Next:
+    """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. These signals
+    win over each reason for a restart, in whichever order they come. Raises Unavailable (StartFailed, CannotServe)."""
+    own, again = _HostAddress(whole, change), False
+    received: set[int] = set()
+    failure: TrilithError | None = None
+    must_move = False
+    with trio.open_signal_receiver(*_signals(is_server=folders.is_server and not config.is_taking_over)) as signals:
+        async with _own_log(config), trio.open_nursery() as draining, supervisor.running():
+            async with trio.open_nursery() as nursery:
+
+                async def announce() -> None:
+                    nonlocal failure
+                    try:
+                        await _announce(supervisor, config, own, [*steps])
+                    except (TrilithError, OSError) as error:
+                        failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
+                        nursery.cancel_scope.cancel()
+
+                async def restart() -> None:
+                    nonlocal again
+                    await own.wait_changed()
+                    again = True
+                    nursery.cancel_scope.cancel()
+
+                async def care() -> None:
+                    nonlocal again, failure, must_move
+                    try:
+                        await Care(folders, supervisor, whole).run()
+                        again = must_move = True
+                    except TrilithError as error:
+                        failure = error
+                    nursery.cancel_scope.cancel()
+
+                for task in (announce, restart, care, own.publish):
+                    nursery.start_soon(task)
+                received.add(await anext(signals))
+                nursery.cancel_scope.cancel()
+            with contextlib.suppress(OSError):  # the drive has failed
+                (folders.base / ENDPOINTS_FILE).unlink()
+            reason = "with the sockets off the drive" if must_move else "with the address"
+            again = again and not received
+            if not config.is_taking_over:
+                say(f"restarting {reason}" if again else "stopping")
+            if not again:
+                notify("STOPPING=1")
+
+            async def drain() -> None:
+                async for number in signals:
+                    received.add(number)
+                    say(f"{signal.Signals(number).name}: still stopping")
+
+            draining.start_soon(drain)
+            await supervisor.end()
+            draining.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+    if received:
+        return "execute" if received == {signal.SIGUSR2} else "stop"
+    return "restart" if again else "stop"
+
+
+def _signals(*, is_server: bool) -> list[signal.Signals]:
+    ending = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    return [one for one in ending if signal.getsignal(one) is not signal.SIG_IGN] + [signal.SIGUSR2] * is_server
+
+
+@contextlib.asynccontextmanager
+async def _own_log(config: Config) -> AsyncIterator[None]:
+    pipe = LogPipe()
+    async with pipe.written_to(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
+        with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230 - it is open already
+            configure("supervisor", "supervisor")
+            redirect(file)
+            yield
+
+
+async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:
+    """Report the outcome of the start. If something is missing, report each change until the host is ready."""
+    starting = config.path(config.run) / STARTING_FILE
+    logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
+
+    async def take_steps(found: Missing | None) -> None:
+        while steps and (found is None or (found.serves and not found.cluster)):
+            await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
+
+    if steps:
+        with contextlib.suppress(OSError):  # a host with a full disk must start too
+            starting.touch()
+    while True:
+        if config.api and {api.name for api in config.api} <= supervisor.given_up:
+            raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
+        found, patience_s = await _examine(supervisor, config, own.left_out)
+        if not isinstance(found := own.added_to(found), str):
+            waits_since = min(waits_since, trio.current_time())
+            if trio.current_time() >= waits_since + patience_s:
+                break
+        elif trio.current_time() > late_at:
+            late_at = math.inf
+            say(f"not ready after {READY_S:.0f} s, still trying: {found}; logs are in {logs}")
+            notify(f"STATUS={found}")
+        await trio.sleep(_POLL_S)
+    await take_steps(found)
+    starting.unlink(missing_ok=True)
+    _report(supervisor, found, config)
+    release_memory()
+    while found is not None:
+        await trio.sleep(_RECHECK_S)
+        latest, _ = await _examine(supervisor, config, own.left_out)
+        if not isinstance(latest := own.added_to(latest), str) and latest != found:
+            await take_steps(found := latest)
+            with contextlib.suppress(OSError):  # a full disk or a closed terminal must not end a running cluster
+                _report(supervisor, found, config)
+
+
+async def _examine(
+    supervisor: Supervisor, config: Config, left_out: dict[str, str]
+) -> tuple[Missing | str | None, float]:
+    """What is missing, or as text what is still starting; and how long a start should wait for a better result."""
+    own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
+    if supervisor.starting:
+        return f"{', '.join(sorted(supervisor.starting))} not up", 0
+    if all(api.name in failed for api in config.api):  # only an API knows the state of the cluster
+        serves = not config.api and not left_out and bool(own - failed.keys())
+        return Missing(serves, failed) if failed else None, 0
+
+    def request_status() -> readiness.Facts:
+        # The keys are read each time: a host that was down may receive a new root key while it starts.
+        with Client(local(config, supervisor.endpoints.operator), timeout_s=_STATUS_S) as client:
+            return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
+
+    try:
+        facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
+    except TrilithError as error:
+        return error.message, 0
+    found = readiness.awaited(facts, own, failed) or readiness.missing(facts, own, failed)
+    if found is None and readiness.lacks_mirrors(facts, own):
+        return None, MIRRORS_S
+    return found, CONTACT_S * readiness.may_find_more(facts, own)
+
+
+def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> None:
+    """Write the endpoints file, notify systemd, and print the outcome."""
+    write_endpoints(Path(config.base), endpoints := replace(supervisor.endpoints, missing=found))
+    supervisor.changed.set()
+    # `systemctl start` waits for this, and a script may start the next host only afterwards.
+    if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
+        notify("READY=1")
+    notify(f"STATUS={' '.join(readiness.describe(found).split()) if found else ''}")
+    if found is not None:
+        say(readiness.describe(found))
+    elif config.api:
+        objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
+        home, outer = Path(config.home), outer_folder(Path(config.home))
+        folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
+        say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
+    else:
+        say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
+    if config.s3.like_minio and config.api and (found is None or found.serves):
+        # Scripts wait for the words of MinIO, which has written them to either stream.
+        say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
+        with contextlib.suppress(OSError):
+            if not os.path.sameopenfile(1, 2):
+                BackgroundWriter(1).write(f"S3-API: {endpoints.object}\nConsole: {endpoints.operator}\n".encode())
+
+
+def objects_shown(config: Config, url: str) -> str:
+    """The object port for display. `s3.public_listen` opens it to other machines, but only with TLS."""
+    return _with_public_port(config, config.api[0].object_listen, url)
+
+
+def operator_shown(config: Config, url: str) -> str:
+    """The operator port for display."""
+    return (
+        _with_public_port(config, config.api[0].operator_listen, url) if config.s3.public_operator else as_listened(url)
+    )
+
+
+def _with_public_port(config: Config, listen: str, url: str) -> str:
+    if config.s3.public_listen and not is_loopback(config.s3.public_listen) and is_loopback(parse_listen(listen)[0]):
+        return f"{url} (HTTPS for other machines)"
+    return as_listened(url)
+
+
+def as_listened(url: str) -> str:
+    """A URL of `endpoints.json` for display. That file has a loopback address also for a port that is open on all."""
+    scheme, _, listen = url.partition("://")
+    host, port = parse_listen(listen)
+    if not is_loopback(host) or not listens_on_all_addresses(port):
+        return url
+    return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
+
+
+def welcome(
+    folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
+) -> str:
+    """The message with endpoints, files, and commands to copy."""
+    where = "" if (named := outer_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
+    command = _shortest(program())
+    first = "" if has_bucket else f"\n  {command} bucket add default{where}"
+    return f"""Trilith is ready.
+  objects   {objects}
+  operator  {operator}
+  console   {operator_url}/console/
+  keys      {folder / "credentials.json"}
+  logs      {logs}
+Try:{first}
+  date | {command} put - default/hello.txt{where}
+  {command} ls default{where}
+  {command} get default/hello.txt -{where}"""
+
+
+def _shortest(path: str) -> str:
+    return min(os.path.relpath(path), path, key=len)
+
+
+def check_startable(whole: Config, config: Config) -> None:
+    """Raises Refused if no process, or no API process, could start. `config` has this host's nodes."""
+    if not whole.api:
+        raise Refused("BadConfig", f"{whole.base} has no [[api]] process, so nobody could reach it")
+    if not config.nodes:
+        raise Refused(
+            "NoNodesHere",
+            f"none of the nodes in {whole.base} is this host's, by their addresses; `host` in {FILE_NAME} says where a "
+            "node runs, by the host's name",
+        )
+    if config.api:
+        local(config, "http:")  # checks the root key
+        read_cluster_key(config.path(config.identity.cluster_key))

@@ -1,0 +1,45 @@
+"""Gives a cluster of `trilith server` three copies when it grows to three hosts.
+
+The number of folders has decided the copies of such a cluster. In any other cluster the operator has, so they stay.
+"""
+
+from api.admin.action import Admin
+from api.admin.session import administer
+from api.cli.output import say
+from api.data.coding.bucket_schemes import buckets_by_scheme
+from api.host.restarts import Restarts
+from api.host.sharing import Sharing
+from api.host_sync.items import SETTING
+from cluster.config import Config
+from cluster.errors import TrilithError, suppress_refused
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.model import Replicated
+
+COPIES = 3
+BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
+
+
+def gains_copies(config: Config) -> bool:
+    """Whether the cluster gets more copies with its third host."""
+    return config.s3.like_minio and config.copies < COPIES
+
+
+def raise_copies(config: Config) -> None:
+    """Change the default, and each bucket that has the former default. Raises TrilithError."""
+
+    async def change_buckets(admin: Admin) -> None:
+        for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
+            with suppress_refused("NoSuchBucket"):
+                await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
+
+    try:
+        sharing, restarts = Sharing(config), Restarts(config)
+        sharing.publish({f"{SETTING}copies": str(COPIES).encode()})
+        try:
+            sharing.finish(restarts)  # until then, a new bucket may get the former default
+        finally:
+            administer(config, change_buckets, quiet=True)
+    except TrilithError:
+        say(f"the hosts have joined, but some buckets may lack three copies: {BY_HAND}")
+        raise
+    say("the buckets keep three copies from now on; their existing objects get them in the background")

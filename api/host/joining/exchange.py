@@ -1,0 +1,240 @@
+"""Carries requests of joining hosts to an invitation, over TLS.
+
+Each connection carries one request. The invitation sends a nonce, the host sends its request with a MAC, and the
+invitation sends the response. Each message is prefixed with its length. The number of connections, their duration, the
+size of messages and the number of attempts with a wrong secret are all limited.
+"""
+
+import hashlib
+import hmac
+import secrets
+import ssl
+import struct
+import tempfile
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.host.joining.protocol import (
+    MAC_BYTES,
+    NONCE_BYTES,
+    REQUEST_BYTES_MAX,
+    RESPONSE_BYTES_MAX,
+    Failure,
+    Request,
+    Response,
+    Token,
+    open_request,
+    seal,
+)
+from cluster.containment import contain
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
+from cluster.ports import listen_address
+
+REQUEST_S = 10.0
+"""How long the invitation waits for a host's request (chosen)."""
+
+RESPONSE_S = 60.0
+"""How long the invitation may take to respond (chosen). It has to read the metadata first."""
+
+CONNECTIONS_MAX = 16
+"""The most connections that an invitation serves at a time. Further connections are closed."""
+
+WRONG_SECRETS_MAX = 100
+"""An invitation ends after this many requests with a wrong secret. Guessing cannot succeed, but so many attempts show
+that somebody is trying."""
+
+_POLL_S = 0.05
+
+_LENGTH = struct.Struct(">I")
+
+type Stream = trio.SSLStream[trio.SocketStream]
+
+
+def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
+    """The TLS context of an invitation with this certificate and key (PEM)."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.num_tickets = 0
+    with tempfile.TemporaryDirectory() as folder:  # ssl reads keys from files only
+        file = Path(folder, "invitation.pem")
+        file.touch(0o600)
+        file.write_bytes(key + certificate)
+        context.load_cert_chain(file)
+    return context
+
+
+def fingerprint(certificate: bytes) -> bytes:
+    """The SHA-256 of a certificate (PEM), in the form that a token contains."""
+    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate.decode())).digest()
+
+
+class InvitationServer:
+    """Serves the hosts that know the secret of `token`. `respond` gets each of their requests."""
+
+    def __init__(
+        self, token: Token, context: ssl.SSLContext, respond: Callable[[Request], Awaitable[Response]]
+    ) -> None:
+        self._token = token
+        self._context = context
+        self._respond = respond
+        self._connections = 0
+        self._wrong = 0
+        self._attacked = trio.Event()
+
+    async def listen(self, complete: trio.Event) -> None:
+        """As `run`, at the address in the token. Also raises OSError."""
+        host, port = self._token.host, self._token.port
+        *_, place = await trio.to_thread.run_sync(listen_address, host, port, abandon_on_cancel=True)
+        [listener] = await trio.open_tcp_listeners(port, host=place[0])
+        async with listener:
+            await self.run(listener, complete)
+
+    async def run(self, listener: trio.SocketListener, complete: trio.Event) -> None:
+        """Serve until the invitation is `complete`, and the last responses are sent. Raises Refused
+        (TooManyAttempts)."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.serve_listeners, self._serve, [listener])
+            nursery.start_soon(self._watch_attempts, nursery.cancel_scope)
+            await complete.wait()
+            with trio.move_on_after(REQUEST_S):
+                while self._connections:  # noqa: ASYNC110 - several tasks
+                    await trio.sleep(_POLL_S)
+            nursery.cancel_scope.cancel()
+        if self._wrong >= WRONG_SECRETS_MAX:
+            raise Refused("TooManyAttempts", f"the invitation has ended: {self._wrong} requests had a wrong secret")
+
+    async def _watch_attempts(self, scope: trio.CancelScope) -> None:
+        await self._attacked.wait()
+        scope.cancel()
+
+    async def _serve(self, plain: trio.SocketStream) -> None:
+        if self._connections >= CONNECTIONS_MAX:
+            await trio.aclose_forcefully(plain)
+            return
+        self._connections += 1
+        stream = trio.SSLStream(plain, self._context, server_side=True)
+        try:
+            await self._exchange(stream)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
+        finally:
+            self._connections -= 1
+            await trio.aclose_forcefully(stream)
+
+    async def _exchange(self, stream: Stream) -> None:
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        with trio.fail_after(REQUEST_S):
+            await _send(stream, nonce)
+            message = await _receive(stream, MAC_BYTES + REQUEST_BYTES_MAX)
+        with trio.fail_after(RESPONSE_S + REQUEST_S):
+            await _send(stream, msgspec.json.encode(await self._response(nonce, message)))
+            await stream.aclose()
+
+    async def _response(self, nonce: bytes, message: bytes) -> Response:
+        try:
+            request = open_request(self._token, nonce, message)
+        except Refused as error:
+            self._wrong += error.code == "BadToken"
+            if self._wrong >= WRONG_SECRETS_MAX:
+                self._attacked.set()
+            return Failure(error.to_wire())
+        try:
+            with trio.fail_after(RESPONSE_S):
+                return await self._respond(request)
+        except TrilithError as error:
+            return Failure(error.to_wire())
+        except trio.TooSlowError:
+            return Failure(Unavailable("Timeout", "the metadata did not respond in time; run this again").to_wire())
+
+
+class Connection:
+    """A connection from a joining host to the invitation. `address` is the joining host's own address on this
+    connection."""
+
+    def __init__(self, token: Token, stream: Stream, nonce: bytes) -> None:
+        self._token = token
+        self._stream = stream
+        self._nonce = nonce
+        self.address = str(stream.transport_stream.socket.getsockname()[0])
+
+    async def request(self, request: Request) -> Response:
+        """Send the connection's only request. Raises the Refused or Unavailable that the invitation responds with, or
+        Unavailable (NoResponse)."""
+        try:
+            with trio.fail_after(REQUEST_S + RESPONSE_S):
+                await _send(self._stream, seal(self._token, self._nonce, request))
+                found: Response = msgspec.json.decode(await _receive(self._stream, RESPONSE_BYTES_MAX), type=Response)
+        except (trio.BrokenResourceError, trio.TooSlowError) as error:
+            raise Unavailable("NoResponse", "the inviting host did not respond; run this again") from error
+        except UNDECODABLE as error:
+            raise Refused("BadResponse", f"the response cannot be read: {error}; install the same version") from error
+        if isinstance(found, Failure):
+            raise from_wire(found.error)
+        return found
+
+
+@asynccontextmanager
+async def connected(token: Token) -> AsyncGenerator[Connection]:
+    """Connect to the invitation of a token. Raises Unavailable (NoInvitation), Refused (OtherInvitation)."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # `_greeted` compares the certificate with the token
+    context.verify_mode = ssl.CERT_NONE
+    try:
+        with trio.fail_after(REQUEST_S):
+            stream = trio.SSLStream(await trio.open_tcp_stream(token.host, token.port), context)
+            nonce = await _greeted(stream, token)
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
+        expired = "the invitation has expired" if time.time() > token.expires_s else f"{type(error).__name__}: {error}"
+        raise Unavailable(
+            "NoInvitation",
+            f"no invitation at {token.host} port {token.port} ({expired}). It ends when all hosts have joined, when it "
+            "expires, or with its command; `trilith host add` prints a new token. Otherwise check the firewall",
+        ) from error
+    try:
+        yield Connection(token, stream, nonce)
+    finally:
+        await trio.aclose_forcefully(stream)
+
+
+async def _greeted(stream: Stream, token: Token) -> bytes:
+    """Check the invitation's certificate against the token, then receive and return the nonce."""
+    try:
+        await stream.do_handshake()
+        found = hashlib.sha256(stream.getpeercert(binary_form=True)).digest()
+        if not hmac.compare_digest(found, token.certificate):
+            raise Refused(
+                "OtherInvitation",
+                f"another invitation is open at {token.host} port {token.port}; use the token that it has printed",
+            )
+        return await _receive(stream, NONCE_BYTES)
+    except BaseException:
+        await trio.aclose_forcefully(stream)
+        raise
+
+
+async def _send(stream: Stream, message: bytes) -> None:
+    await stream.send_all(_LENGTH.pack(len(message)) + message)
+
+
+async def _receive(stream: Stream, bytes_max: int) -> bytes:
+    """Receive one message. Raises BrokenResourceError if the message is too long or the connection ends early."""
+    (length,) = _LENGTH.unpack(await _receive_exactly(stream, _LENGTH.size))
+    if length > bytes_max:
+        raise trio.BrokenResourceError(f"a message of {length} bytes; at most {bytes_max} are allowed")
+    return await _receive_exactly(stream, length)
+
+
+async def _receive_exactly(stream: Stream, length: int) -> bytes:
+    received = bytearray()
+    while len(received) < length:
+        piece = await stream.receive_some(length - len(received))
+        if not piece:
+            raise trio.BrokenResourceError("the connection ended")
+        received += piece
+    return bytes(received)

@@ -1,0 +1,358 @@
+"""Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
+
+Rules:
+* Members move to joining hosts until no host has more than one. Further hosts get a new member each, until the cluster
+  has as many members as are wanted.
+* A node's name is never used again. The issued certificates stay in the folder `tls`, without their keys, and mark the
+  names as taken.
+* A host that repeats its request with the same keys gets the same names. A request for that address with other keys is
+  refused, because other users of that host may have seen the token on the command line.
+"""
+
+import re
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
+from itertools import count, islice
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.admin.hosts.places import (
+    LostHost,
+    MemberPlace,
+    hosts_of_disks,
+    member_to_move,
+    promised_members,
+    read_members,
+    weakened_by,
+)
+from api.data.coding.bucket_schemes import schemes_in_use
+from api.data.nodes import Nodes
+from api.data.space import awaited_disks, disks_in_use
+from api.host.joining.protocol import (
+    PORTS,
+    ROLES,
+    ClusterOrigin,
+    GetNewcomer,
+    GetOrigin,
+    Grant,
+    Join,
+    Joined,
+    Noted,
+    Request,
+    Response,
+)
+from api.host_sync.items import CERTIFICATE, read_item
+from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
+from api.host_sync.sharing import apply_shared, own_recipient, share
+from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
+from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
+from cluster.local import public
+from cluster.local.api_processes import further_names
+from cluster.local.hosts import local_nodes_only
+from cluster.local.restored import find_restored
+from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
+from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
+from metaraft.members.resize import next_name
+from metaraft.protocol.addresses import remembered, with_members
+from metaraft.protocol.calls import MetaCalls
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import SpaceInfo
+
+_REACH_S = 10.0
+"""Timeout of a connection to a joining host (chosen: twice the timeout of a name server)."""
+
+_CONNECTIONS_PER_API = 8
+"""Connections that an API process may usually have to one chunk daemon: one for calls, some for transfers (chosen)."""
+
+_ZONE = re.compile(r"[!-~]{1,64}")
+
+
+class Place(msgspec.Struct, frozen=True):
+    """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes.
+    `returning` has the former names of the disks that it brings back."""
+
+    keys: dict[str, str]
+    number: int
+    chunkds: tuple[str, ...]
+    further_apis: tuple[str, ...]
+    returning: frozenset[str]
+    members: tuple[str, ...]
+    new_member: str = ""
+
+
+def names_of(number: int) -> tuple[str, str, str]:
+    """Names of the chunk daemon, the API and the steward of a host."""
+    return f"chunk-{number}", f"api-{number}", f"steward-{number}"
+
+
+class Invitation:
+    """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host. The cluster grows to
+    the number of `members`, if it has fewer. Without `force`, a replacement needs enough disks for all buckets.
+
+    `report` is called with a line of text for each event. `complete` is set when all hosts have joined.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        meta: MetaClient,
+        nodes: Nodes,
+        *,
+        hosts: int,
+        lost: LostHost | None,
+        report: Callable[[str], object],
+        members: int = 0,
+        force: bool = False,
+    ) -> None:
+        self._config = config
+        self._meta = meta
+        self._nodes = nodes
+        self._hosts = hosts
+        self.lost = lost
+        self._force = force
+        self._members = members
+        self._report = report
+        self._places: dict[str, Place] = {}
+        self._joined: set[str] = set()
+        self._lock = trio.Lock()
+        self.complete = trio.Event()
+
+    def describe(self) -> str:
+        """Say how many hosts have joined, and which hosts have begun but not finished."""
+        begun = sorted(self._places.keys() - self._joined)
+        unfinished = f"; {', '.join(begun)} can complete it by the same command" if begun else ""
+        return f"{len(self._joined)} of {self._hosts} hosts have joined{unfinished}"
+
+    async def respond(self, request: Request) -> Response:
+        """Raises Refused and Unavailable."""
+        if isinstance(request, GetNewcomer):
+            return Noted()
+        if isinstance(request, GetOrigin):
+            return ClusterOrigin(self._config.cluster_id, find_restored(Path(self._config.base)))
+        async with self._lock:
+            if isinstance(request, Joined):
+                self._note_joined(request.address)
+                return Noted()
+            return await self._grant(request)
+
+    def _note_joined(self, host: str) -> None:
+        if host not in self._joined:
+            self._joined.add(host)
+            self._report(f"{host} has joined")
+        if len(self._joined) >= self._hosts:
+            self.complete.set()
+
+    async def _grant(self, join: Join) -> Grant:
+        _check(join)
+        place = self._places.get(join.address)
+        if place is not None and (place.keys, len(place.chunkds)) != (join.keys, join.disks):
+            raise Refused(
+                "InvitationUsed",
+                f"{join.address} is joining from another folder or with other disks. Repeat that, or invite again",
+            )
+        if place is None and len(self._places.keys() | self._joined) >= self._hosts:
+            others = ", ".join(sorted(self._places.keys() | self._joined))
+            raise Refused(
+                "InvitationUsed",
+                f"the invitation was for {self._hosts} hosts, which are joining: {others}. Invite again",
+            )
+        await require_reachable(join)
+        members = await read_members(self._meta, self._config)
+        info = await self._nodes.space.read(since=trio.current_time())
+        disks = hosts_of_disks(info)
+        known = {*disks.values(), *(member.host for member in members)} - (self.lost.addresses if self.lost else set())
+        if join.address in known:
+            raise Refused(
+                "HostKnown",
+                f"{join.address} has nodes of this cluster already. `trilith disk add` adds a disk there; if the host "
+                f"has lost its folder, `trilith host replace {join.address}` invites it again",
+            )
+        if place is None:
+            returning = self._returning(join, info)
+            if (lost := self.lost) is not None:  # before the new host is registered, which may have the same address
+                await self._require_disks(lost, join, info)
+                await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
+            place = self._choose(join, members, [disk.node for disk in info.disks], returning)
+            self._places[join.address] = place
+            self._report(f"{join.address} is joining")
+        grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
+        files = await certificate_for(self._config, self._meta, sorted(self._places))
+        if advice := public.advice_for(self._config.path(self._config.identity.tls), [join.address]):
+            self._report(advice)
+        certificates = map(str.encode, grant.certificates.values())
+        files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
+        return msgspec.structs.replace(grant, tls_files=files)
+
+    async def _require_disks(self, lost: LostHost, join: Join, info: SpaceInfo) -> None:
+        buckets = await schemes_in_use(MetaCalls(self._meta, self._config.timings))
+        if reason := weakened_by(lost, join.zone, join.disks, info.disks, buckets):
+            self._report(f"with the disks of {join.address}, {reason}")
+            if not self._force:
+                advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
+                raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
+
+    def _returning(self, join: Join, info: SpaceInfo) -> dict[int, str]:
+        """The names of the registered disks that the host brings, by their position. Raises Refused (DiskInUse)."""
+        names = {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
+        found = {position: names[one] for position, one in enumerate(join.disk_ids) if one in names}
+        free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self.lost.chunkds if self.lost else ())}
+        for name in found.values():
+            if name not in free or any(name in place.returning for place in self._places.values()):
+                advice = "if that host is lost, invite this one by `trilith host replace`"
+                raise Refused("DiskInUse", f"this host brings the disk {name}, which belongs to another host; {advice}")
+        return found
+
+    def _choose(
+        self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str], returning: dict[int, str]
+    ) -> Place:
+        issued = self._config.path(self._config.identity.tls).glob("*.pem")
+        taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
+        taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
+        number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
+        free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
+        kept = {} if self.lost else returning  # the names of a lost host are locked out
+        names = tuple(kept.get(position) or next(free) for position in range(join.disks))
+        place = partial(
+            Place, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
+        )
+        if self.lost is not None and self.lost.members:
+            return place(self.lost.members)
+        reserved = {name: host for host, place in self._places.items() for name in place.members}
+        earlier = promised_members(own_gate(self._config).current(), members, join.address)
+        for moving in (earlier | reserved, reserved):  # the host of an earlier invitation may never finish
+            if found := member_to_move(members, moving, f"meta-{number}"):
+                return place((found,))
+        promised = {place.new_member for place in self._places.values() if place.new_member}
+        if len(promised | {member.name for member in members}) < self._members:
+            return place((), new_member=next_name(self._config, remembered(self._config), promised))
+        return place(())
+
+    def _further_apis(self, join: Join, number: int) -> tuple[str, ...]:
+        """The host's API processes after its first, as far as each chunk daemon has connections for them."""
+        present = sum(entry.key.role == "api" for entry in own_gate(self._config).current().active)
+        room = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - present)
+        if room < join.apis:
+            remedy = "raise limits.rpc_connections_max, and start it with `trilith up --apis`"
+            self._report(f"{join.address} gets {room} of {join.apis} API processes; for more, {remedy}")
+        return tuple(islice(further_names(names_of(number)[1]), min(room, join.apis) - 1))
+
+    def _make_grant(self, join: Join, place: Place, members: Collection[MemberPlace]) -> Grant:
+        """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
+        config = self._config
+        folder = config.path(config.identity.tls)
+        names = names_of(place.number)
+        roles = dict(zip(names[1:], ROLES[2:], strict=True)) | dict.fromkeys(place.chunkds, CHUNK_DAEMON)
+        marked = [*roles]
+        roles |= dict.fromkeys(place.further_apis, "api")
+        roles |= dict.fromkeys(filter(None, (*place.members, place.new_member)), ROLES[0])
+        certificates = {
+            name: certify(folder, name, role, read_public_key(join.keys[role].encode())) for name, role in roles.items()
+        }
+        for name in marked:
+            write_file(folder / f"{name}.pem", certificates[name], 0o644)
+        credentials = read_credentials(config.path(config.identity.credentials))
+        return Grant(
+            config=dump(config_for(config, join.address, place.number, members, place.further_apis)),
+            authority=(folder / "ca.pem").read_text("ascii"),
+            certificates={name: certificate.decode() for name, certificate in certificates.items()},
+            credentials=msgspec.json.encode(credentials).decode(),
+            cluster_key=read_cluster_keys(config.path(config.identity.cluster_key)).encode().decode(),
+            chunkd=place.chunkds[0],
+            members=place.members,
+            removed=() if self.lost is None else tuple(one for one in self.lost.chunkds if one not in place.returning),
+            further_chunkds=place.chunkds[1:],
+            new_member=place.new_member,
+            restored=find_restored(Path(config.base)),
+        )
+
+
+async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
+    """The files of the certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too.
+    Raises TrilithError, OSError."""
+    folder, synced = config.path(config.identity.tls), await read_sync_state(config, meta)
+    shared = synced.files if synced is not None and synced.files.versions else None
+    if shared is not None:  # this host may not have the latest certificate yet
+        await trio.to_thread.run_sync(apply_shared, config, shared, own_recipient(config))
+    if public.has_authority(folder):
+        public.issue(folder, hosts)
+        if shared is not None:
+            changes = {CERTIFICATE: read_item(config, CERTIFICATE)}
+            await share(config, meta, own_recipient(config), changes, shared.versions)
+    return public.read_public(folder)
+
+
+def _check(join: Join) -> None:
+    """Raises Refused (BadRequest, BadAddress) for a request that `trilith join` never sends."""
+    address(f"tcp:{join.address}:0")
+    if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
+        raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
+    if not 0 < join.disks <= HOST_DISKS_MAX or len(join.disk_ids) > join.disks:
+        raise Refused("BadRequest", f"a host joins with 1 to {HOST_DISKS_MAX} disks")
+    if not 0 < join.apis <= HOST_APIS_MAX:
+        raise Refused("BadRequest", f"a host joins with 1 to {HOST_APIS_MAX} API processes")
+    if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
+        raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")
+    if join.keys.keys() != {*ROLES}:
+        raise Refused("BadRequest", f"a host sends a key for each of {', '.join(ROLES)}")
+
+
+async def require_reachable(join: Join) -> None:
+    """Connect to each port of a joining host. Raises Refused (NotReachable) if that fails, because members that moved
+    to this host would be unreachable."""
+    for port in join.ports:
+        try:
+            with trio.fail_after(_REACH_S):
+                stream = await trio.open_tcp_stream(join.address, port)
+        except (OSError, trio.TooSlowError) as error:
+            raise Refused(
+                "NotReachable",
+                f"the inviting host cannot connect to {join.address} port {port}: {str(error) or 'timeout'}. Open the "
+                f"ports {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1} between the hosts, or give another address with "
+                "--address",
+            ) from error
+        await trio.aclose_forcefully(stream)
+
+
+def config_for(
+    config: Config, host: str, number: int, members: Iterable[MemberPlace], further_apis: Sequence[str] = ()
+) -> Config:
+    """Build the configuration of a joining host: its own API and steward, and all members at their current addresses.
+    Chunk daemons are left out, because the metadata has their addresses."""
+    here = local_nodes_only(config).api or config.api
+    pattern = here[0] if here else ApiConfig(name="")
+
+    def listen(text: str) -> str:
+        where, port = parse_listen(text)
+        if is_loopback(where) or not pattern.insecure_listen:  # a TLS certificate is valid for one host only
+            return join_listen("127.0.0.1", port)
+        return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104 - as on this host
+
+    _, api, steward = names_of(number)
+    config = with_members(config, remembered(config))
+    places = {node.name: node.dial or node.listen for node in config.member}
+    places |= {member.name: str(member.address) for member in members}
+    return msgspec.structs.replace(
+        config,
+        member=tuple(
+            msgspec.structs.replace(node, listen=places[node.name], dial="", directory=node.name, host="localhost")
+            for node in config.member
+        ),
+        chunkd=(),
+        api=tuple(
+            ApiConfig(
+                name=name,
+                object_listen=listen(pattern.object_listen),
+                operator_listen=listen(pattern.operator_listen),
+                insecure_listen=pattern.insecure_listen,
+            )
+            for name in (api, *further_apis)
+        ),
+        steward=(StewardConfig(name=steward),),
+        run="run",
+        identity=Identity(),
+    )

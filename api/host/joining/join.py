@@ -1,0 +1,393 @@
+"""`trilith join`: makes this host part of a running cluster.
+
+Steps, each of which can be repeated:
+
+0. If the cluster was recovered from the one that this host belonged to, stop that one and set its files aside.
+1. Get the certificates, keys and configuration from the inviting host, and store them in `joining.json`. The later
+   steps do not need the invitation.
+2. Write the files of this host; cluster.toml comes last.
+3. Start this host's processes and add its disks, as `trilith up` and `trilith disk add` do.
+4. Take over members from a host that has too many, or from a lost host, as `trilith member replace` does. Or add a
+   member, as `trilith member add` does.
+5. Remove the disks of a lost host, as `trilith disk remove` does. The steward makes new replicas.
+"""
+
+import os
+import re
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
+from functools import partial
+from io import StringIO
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.admin.hosts.places import MemberPlace, describe_survival, read_members
+from api.admin.session import operate
+from api.cli.disks.add import add_daemon, discard_option
+from api.cli.disks.remove import remove_daemon
+from api.cli.grammar import Renamed
+from api.cli.metadata.member import replace_member
+from api.cli.metadata.voters import add_member
+from api.cli.options import apis_option, directory_argument
+from api.cli.output import say
+from api.client.endpoint import directory_of
+from api.host.first_start import disk_option, public_endpoint
+from api.host.joining.exchange import connected
+from api.host.joining.invite import follow_members
+from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.host.joining.returning import check_returning, leave_old_cluster
+from api.host.owner import start_as_owner
+from api.host.run import start_detached
+from chunkd.adopt import adopt
+from chunkd.store.layout import read_format, require_empty
+from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
+from cluster.disk import sync_directory, write_file
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.identity import make_key, peer_role
+from cluster.linux import require_linux
+from cluster.local.api_processes import default_apis, note_automatic
+from cluster.local.create import ensure_private_folder, require_utf8_path
+from cluster.local.endpoints import read_endpoints
+from cluster.local.hints import status
+from cluster.local.public import PUBLIC_FILES
+from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
+from cluster.local.supervisor import live_config, supervisor_pid, wait_until_stored
+from cluster.local.takeover import refuse_minio_data
+from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
+from cluster.ports import host_ports, listen_address, require_reachable_name
+from cluster.twin_files import has_format
+from cluster.work_folder import live_folder
+from metaraft.members.folders import incarnation_of
+
+RETRIED_S = 600.0
+"""How long a step is retried. Another host may join at the same time, and members move one by one."""
+
+_WRITTEN = ("tls", "credentials.json", "cluster.key")
+_RETRY_S = 2.0
+_STDIN = "-"
+_PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
+"""Refusals that are worth a retry: another member is catching up, or another command has not ended yet."""
+
+_ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
+
+
+class State(msgspec.Struct, frozen=True):
+    """An unfinished join. `keys`: private and public keys (PEM) by role. `disks`: the folders that were given.
+    `disk_ids`: the ids of those that return with their chunks."""
+
+    keys: dict[str, tuple[str, str]]
+    address: str = ""
+    zone: str = ""
+    ports: tuple[int, ...] = ()
+    grant: Grant | None = None
+    disks: tuple[str, ...] = ()
+    disk_ids: dict[str, str] = {}
+
+    def __repr__(self) -> str:
+        return f"State({self.address!r}, [hidden])"
+
+
+@click.command()
+@click.argument("token")
+@directory_argument()
+@click.option(
+    "--address",
+    cls=Renamed,
+    formerly="--listen",
+    help="Where other hosts reach this one (default: as it reaches them).",
+)
+@disk_option
+@click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
+@apis_option
+@discard_option
+def join(
+    token: str,
+    directory: str | None,
+    address: str | None,
+    disks: tuple[str, ...],
+    zone: str | None,
+    apis: int | None,
+    discard_newer: bool,
+) -> None:
+    """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
+    (default ./data).
+
+    After a recovery, and in place of a lost host, --disk also takes the old disks with their data.
+
+    If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
+    see command lines.
+    """
+    require_linux()
+    known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
+    start_as_owner(folder := directory_of(directory).resolve(), {"disks": disks})
+    refuse_minio_data([folder, *disks])
+    write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
+    say("starting the processes of this host")
+    _retried(partial(_start_supervisor, folder))
+    if not complete_join(known, folder, apis):
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def write_host(
+    token: Token,
+    folder: Path,
+    listen: str | None,
+    zone: str | None,
+    disks: tuple[str, ...] = (),
+    *,
+    apis: int | None = None,
+    discard_newer: bool = False,
+) -> None:
+    """Get a grant unless an interrupted join has one, and write the files of this host. `folder` has no links."""
+    require_utf8_path(folder)
+    refuse_unfinished_recovery(folder)
+    state = _read_state(folder)
+    if state is None or state.grant is None:
+        state = _prepare(token, folder, state, disks, discard_newer=discard_newer)
+        state = _ask(token, folder, state, listen, zone, apis or default_apis())
+    elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
+        raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
+    assert state.grant is not None
+    _write_files(folder, state, state.grant)
+
+
+def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
+    """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
+    state = _read_state(folder)
+    assert state is not None
+    assert state.grant is not None
+    _add_disks(folder, state, state.grant)
+    for port, member in zip(state.ports[1:PORTS], state.grant.members, strict=False):
+        say(f"moving the metadata member {member} to this host")
+        _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
+    if added := state.grant.new_member:
+        say(f"adding the metadata member {added}")
+        _retried(partial(_run, add_member, folder, added, str(TcpAddress(state.address, state.ports[1]))))
+    for chunkd in state.grant.removed:
+        _remove(folder, chunkd)
+    config = live_config(folder)
+    members = _read_members(config)
+    follow_members(config, members)
+    note_automatic(config, None if apis else default_apis())
+    _retried(partial(_forget_state, folder))
+    with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
+        trio.run(_report, token, state.address)
+    failed = _failed_services(config)
+    names = ", ".join(sorted(state.grant.certificates.keys() - failed))
+    click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
+    if failed:
+        say("\n".join(failed.values()))
+    elif endpoint := public_endpoint(config, state.address):
+        say(f"clients reach this host at {endpoint}")
+    say(f"{describe_survival(members)}\n{status(str(folder))} says when any one host may be lost")
+    return not failed
+
+
+def _failed_services(config: Config) -> dict[str, str]:
+    """Why API processes and stewards of this host have not started. The steps of a join wait for all other nodes."""
+    with suppress(Unavailable):  # the supervisor of an interrupted join may still be starting
+        if (missing := read_endpoints(Path(config.base), needs_api=False).missing) is not None:
+            services = {node.name for nodes in (config.api, config.steward) for node in nodes}
+            return {name: why for name, why in missing.nodes.items() if name in services}
+    return {}
+
+
+def _read_state(folder: Path) -> State | None:
+    """The state of an interrupted join. Raises Corrupt (BadState)."""
+    file = folder / JOINING_FILE
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=State)
+    except FileNotFoundError:
+        return None
+    except UNDECODABLE as error:
+        raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
+
+
+def _forget_state(folder: Path) -> None:
+    """Delete the state once the drive has all other changes. Raises Unavailable (NotStored)."""
+    wait_until_stored(live := live_folder(folder))
+    (live / JOINING_FILE).unlink(missing_ok=True)
+    wait_until_stored(live)
+
+
+def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
+    """Check the folder and the disks, and store a state with keys. Raises Refused (FolderNotEmpty, DiskNotEmpty), and
+    as `check_returning`."""
+    disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
+    used = [disk for disk in disks if has_format(disk)]
+    new = [disk for disk in disks if disk not in used]
+    for disk in new:
+        require_empty(Path(disk))
+    old = check_returning(token, folder, used, discard_newer=discard_newer)
+    if old is None and (found := [name for name in _WRITTEN if (folder / name).exists()]):
+        raise Refused("FolderNotEmpty", f"{folder} has {', '.join(found)} of something else; name another folder")
+    is_volume = folder.exists() and folder.stat().st_uid == 0 != os.getuid()
+    if not is_volume:  # the volume of a container belongs to root, so only the files in it can be private
+        ensure_private_folder(folder)
+    pairs = {role: make_key() for role in ROLES}
+    keys = (
+        state.keys
+        if state
+        else {role: (private.decode(), public.decode()) for role, (private, public) in pairs.items()}
+    )
+    disk_ids = {str(path): one.disk_id for path, one in old.disks.items()} if old else {}
+    state = _store(folder, State(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
+    if old is not None:
+        leave_old_cluster(old)
+    return state
+
+
+def is_admitted(folder: Path) -> bool:
+    """Whether an interrupted join has stored its grant, so that it can continue without the invitation."""
+    return (state := _read_state(folder)) is not None and state.grant is not None
+
+
+def _store(folder: Path, state: State) -> State:
+    write_file(folder / JOINING_FILE, msgspec.json.encode(state), 0o600)
+    sync_directory(folder.parent)
+    return state
+
+
+def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None, apis: int) -> State:
+    """Request a grant from the inviting host, and store it. Raises the errors of `connected` and
+    `Connection.request`."""
+    public = {role: key for role, (_, key) in state.keys.items()}
+    disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
+
+    async def ask() -> State:
+        async with connected(token) as connection:
+            address = listen or connection.address
+            if listen is not None:
+                require_reachable_name(listen)
+            disks = max(1, len(state.disks))
+            ports = tuple(host_ports(address, PORTS + disks - 1))
+            with listening(address, ports):  # the inviting host checks that it reaches these ports
+                grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids, apis))
+        if not isinstance(grant, Grant):
+            raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
+        old = filter(None, map(grant.restored.find, disk_ids) if grant.restored else ())
+        usual = next((disk.zone for disk in old), address)  # new disks join the zone of those that return
+        return State(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
+
+    return _store(folder, trio.run(ask))
+
+
+@contextmanager
+def listening(address: str, ports: Iterable[int]) -> Iterator[None]:
+    """Accept connections at these ports of this host, and do nothing with them."""
+    with ExitStack() as opened:
+        for port in ports:
+            family, _, _, place = listen_address(address, port)
+            opened.enter_context(socket.create_server(place, family=family))
+        yield
+
+
+async def _report(token: Token, address: str) -> None:
+    async with connected(token) as connection:
+        await connection.request(Joined(address))
+
+
+def _write_files(folder: Path, state: State, grant: Grant) -> None:
+    """Write the files that are missing. Existing ones stay, because the operator may have changed them."""
+    tls = folder / "tls"
+    ensure_private_folder(tls)
+    for name in (*PUBLIC_FILES, REGISTRY_FILE):
+        if name in grant.tls_files and not (tls / name).exists():
+            write_file(tls / name, grant.tls_files[name], 0o600 if name.endswith(".key") else 0o644)
+    files = [(tls / "ca.pem", grant.authority, 0o644)]
+    for name, certificate in grant.certificates.items():
+        private, _ = state.keys[peer_role(ssl.PEM_cert_to_DER_cert(certificate))]
+        files += [(tls / f"{name}.key", private, 0o600), (tls / f"{name}.pem", certificate, 0o644)]
+    files += [
+        (folder / "credentials.json", grant.credentials, 0o600),
+        (folder / "cluster.key", grant.cluster_key, 0o600),
+        (folder / FILE_NAME, grant.config, 0o600),  # settings may have secrets
+    ]
+    if grant.restored is not None:
+        write_restored(folder, grant.restored)
+    for file, content, mode in files:
+        if not file.exists():
+            write_file(file, content.encode(), mode)
+
+
+def _add_disks(folder: Path, state: State, grant: Grant) -> None:
+    cluster_id = live_config(folder).cluster_id
+    names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
+    for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
+        say(f"adding its disk, {name}")
+        if disk in state.disk_ids and read_format(Path(disk)).cluster_id != cluster_id:
+            adopt(Path(disk), cluster_id)
+        add = partial(add_daemon, directory=disk, is_admitted=True)
+        _retried(partial(_run, add, folder, name, str(TcpAddress(state.address, port)), state.zone))
+
+
+def _start_supervisor(folder: Path) -> None:
+    """Start the supervisor unless it is running. If the supervisor exits, raise the error that it printed."""
+    try:
+        if supervisor_pid(folder) is None:
+            start_detached(folder, {})
+    except subprocess.CalledProcessError as exited:
+        found = _ERROR.search(exited.output)
+        code, message = found.groups() if found else ("Failed", exited.output)
+        kind = Refused if exited.returncode <= CommandExit.USAGE else Unavailable
+        raise kind(code, message) from None
+
+
+def _remove(folder: Path, chunkd: str) -> None:
+    """Remove the disk of a lost host, unless the disk has the last replica of a chunk."""
+    say(f"removing {chunkd} of the lost host")
+    try:
+        _retried(partial(_run, remove_daemon, folder, chunkd))
+    except Refused as error:
+        say(f"{chunkd} stays part of the cluster: {error.message}")
+
+
+def _read_members(config: Config) -> list[MemberPlace]:
+    return operate(config, lambda meta, _nodes: read_members(meta, config))
+
+
+def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
+    """Move a member to this host, unless the member has moved to another host meanwhile."""
+    config = live_config(folder)
+    node = config.role(name)
+    assert isinstance(node, MemberConfig)
+    if not config.path(f"{node.directory}.replacing").exists():
+        member = next(member for member in _read_members(config) if member.name == name)
+        # A host that has lost its folder returns at the address that its member had.
+        if member.address == place and incarnation_of(config.path(node.directory)):
+            return
+        if str(member.address) != node.listen:
+            say(f"{name} has moved to {member.address} meanwhile, and stays there")
+            return
+    _run(partial(replace_member, yes=True), folder, name, str(place))
+
+
+def _retried(step: Callable[[], None]) -> None:
+    """Retry a step while it fails with a transient error, for at most `RETRIED_S`. Raises the step's last error."""
+    deadline, reported = time.monotonic() + RETRIED_S, ""
+    while True:
+        try:
+            return step()
+        except TrilithError as error:
+            if time.monotonic() > deadline or (isinstance(error, Refused) and error.code not in _PASSING):
+                raise
+            if error.message != reported:
+                reported = error.message
+                say(f"{error.message}; trying again")
+        time.sleep(_RETRY_S)
+
+
+def _run[*Arguments](step: Callable[[Config, *Arguments], object], folder: Path, *arguments: *Arguments) -> None:
+    """Run the function of another command with the current configuration. Its output is discarded, because it is
+    advice for somebody who typed that command."""
+    with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+        step(live_config(folder), *arguments)

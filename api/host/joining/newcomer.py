@@ -1,0 +1,136 @@
+"""Makes a host of `trilith autojoin` part of the cluster: it creates the cluster, or joins at any host that invites.
+
+Newcomers join one at a time, because two inviting hosts could give away the same names and the same member. A newcomer
+first announces that it is joining, and then checks that no other newcomer has announced the same.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from typing import Any, cast
+
+import trio
+
+from api.cli.output import print_error
+from api.host.joining.join import complete_join, is_admitted, write_host
+from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, why_not_founder
+from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
+from api.host.run import create_cluster
+from cluster.backoff import Backoff
+from cluster.config import FILE_NAME
+from cluster.errors import TrilithError, Unavailable
+from cluster.local.create import DRAFT_NAME
+from cluster.local.restored import ASIDE, JOINING_FILE
+from cluster.process import leaves
+from cluster.twin_files import disks_below, has_format
+
+_BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
+
+
+class Arrival:
+    """The way of one newcomer into the cluster. `report` gets what the host waits for. `first_start` has the options
+    of `trilith init`."""
+
+    def __init__(self, folder: Path, peers: Peers, first_start: dict[str, Any], report: Callable[[str], None]) -> None:
+        self._folder = folder
+        self._peers = peers
+        self._first_start = first_start
+        self._report = report
+        self._is_joining = is_admitted(folder)
+        self._is_creating = False
+        self._inviter = peers.names()[0]
+
+    async def announce(self, complete: trio.Event) -> None:
+        """Respond to the surveys of the other hosts until `complete`."""
+        while not complete.is_set():
+            with printing_errors():  # the name of this host may not resolve yet
+                await self._peers.serve(self._respond, complete)
+                return
+            await trio.sleep(RETRY_S)
+
+    async def obtain_files(self) -> None:
+        """Wait until the folder has a configuration and keys. Raises the errors of `trilith init`."""
+        for attempt in count(1):
+            if not is_admitted(self._folder):
+                if not (inviting := await self._wait_for_turn()):
+                    self._is_creating = True
+                    (self._folder / JOINING_FILE).unlink(missing_ok=True)
+                    shape = {"former_listen": self._peers.own, **self._first_start}
+                    await run_step(create_cluster, self._folder, shape)
+                    return
+                self._inviter = sorted(inviting)[(attempt - 1) % len(inviting)]
+                self._report(f"joining the cluster of {self._inviter}")
+            with printing_errors():
+                token = self._peers.token(self._inviter)
+                await run_step(write_host, token, self._folder, self._peers.own, None, self._first_start["disks"])
+                return
+            await self._pause(attempt)
+
+    async def complete(self) -> None:
+        """Add this host's disks and members to the cluster. The supervisor must run."""
+        for attempt in count(1):
+            self._is_joining = True
+            with printing_errors():
+                await run_step(complete_join, self._peers.token(self._inviter), self._folder)
+            if not (self._folder / JOINING_FILE).exists():
+                return
+            await self._pause(attempt)
+
+    async def _pause(self, attempt: int) -> None:
+        """Other newcomers may join while this one fails."""
+        self._is_joining = False
+        await trio.sleep(_BACKOFF.after(attempt))
+
+    async def _wait_for_turn(self) -> list[str]:
+        """The hosts at which this host may join; none if it is to create the cluster."""
+        while True:
+            with printing_errors():
+                answers = await self._peers.survey()
+                joining = sorted(name for name, one in answers.newcomers.items() if one.is_joining)
+                if not answers.inviting:
+                    self._is_joining = False
+                    if (reason := why_not_founder(self._describe(), answers.newcomers, answers.silent)) is None:
+                        return []
+                    self._report(reason)
+                elif joining:
+                    self._is_joining &= self._peers.own < joining[0]  # of two announcements, one stays
+                    self._report(f"waiting until {joining[0]} has joined")
+                elif self._is_joining:
+                    return answers.inviting
+                else:
+                    self._is_joining = True
+                    continue
+            await trio.sleep(RETRY_S)
+
+    async def _respond(self, request: Request) -> Response:
+        if self._is_creating or not isinstance(request, GetNewcomer):
+            raise Unavailable("NoInvitation", f"{self._peers.own} is not part of a cluster yet")
+        return self._describe()
+
+    def _describe(self) -> Newcomer:
+        is_unused = is_empty(self._folder, self._first_start["disks"])
+        return Newcomer(self._peers.own, tuple(self._peers.names()), is_unused, self._is_joining)
+
+
+def is_empty(folder: Path, disks: tuple[str, ...]) -> bool:
+    """Whether a host has nothing of a cluster. What an interrupted creation has left never belonged to a cluster."""
+    if (folder / FILE_NAME).exists() or is_admitted(folder) or any(folder.glob(f"{ASIDE}-*")):
+        return False
+    has_data = any(map(has_format, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
+    return not has_data or (folder / DRAFT_NAME).exists()
+
+
+async def run_step[*Arguments, T](step: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Run a blocking step. A cancellation abandons the step, so it must be safe to interrupt."""
+    return await trio.to_thread.run_sync(step, *arguments, abandon_on_cancel=True)
+
+
+@contextmanager
+def printing_errors() -> Iterator[None]:
+    """Print the errors of a step that is tried again."""
+    try:
+        yield
+    except* (TrilithError, OSError) as errors:
+        for error in leaves(errors):
+            print_error(cast(TrilithError | OSError, error))

@@ -1,0 +1,182 @@
+"""Opens a running cluster on one machine to other hosts and to their clients. No process is restarted.
+
+Steps, each of which can be repeated:
+
+1. Create the CA, and a certificate for each node.
+2. Give each member and chunk daemon a `dial` address in `cluster.toml`. The running nodes then listen there too
+   (`cluster.rpc.listening`).
+3. Once they do, write these addresses into the metadata, where other hosts find them.
+
+The steward makes the disks one zone later (`api.steward.host_zones`).
+"""
+
+import socket
+import time
+
+from api.admin.action import Admin
+from api.admin.hosts.places import publish_addresses
+from api.admin.session import administer, operate_members
+from api.cli.output import say
+from api.data.space import disks_in_use, host_of_disk
+from api.host.first_start import https_settings, plain_port_warning
+from api.host.joining.copies import BY_HAND, COPIES, gains_copies
+from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
+from cluster.errors import Refused, Unavailable
+from cluster.identity import make_ca, make_node_certificate
+from cluster.local.address import address_advice
+from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host
+from cluster.local.public import PublicAccess, check_access, provide
+from cluster.local.sections import set_dials
+from cluster.local.settings import change_settings
+from cluster.ports import (
+    host_of,
+    host_ports,
+    is_loopback,
+    is_taken,
+    listens_on_all_addresses,
+    parse_listen,
+    require_reachable_name,
+)
+from metaraft.members.operator import Operator
+from metaraft.members.resize import set_address
+from metaraft.raft.membership import RESIZE_LEVEL
+
+LISTEN_S = 60.0
+"""How long a running node may take to listen at its new address. It normally takes a second (chosen)."""
+
+_POLL_S = 0.1
+
+
+def open_to_hosts(config: Config, host: str | None) -> Config:
+    """Make this host's nodes reachable at the address `host`, or complete an interrupted attempt. Returns the new
+    configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig), Unavailable."""
+    present = own_host(config)
+    if present and host not in (None, present):
+        raise Refused(
+            "BadAddress", f"other hosts reach this one at {present}, not at {host}; `trilith up --address` changes that"
+        )
+    if not present:
+        if is_open_to_hosts(config):
+            raise Refused(
+                "BadAddress",
+                "the cluster is open to other hosts already, and "
+                + (address_advice(config) or "no member or disk has an address of this host"),
+            )
+        if host is None:
+            raise one_machine()
+        config = _add_addresses(config, host)
+    local = local_nodes_only(config)
+    nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
+    opened = [node for node in nodes if node.dial and not host_of(address(node.listen, config.base))]
+    for node in opened:
+        _wait_listening(config, node)
+    if members := [node for node in opened if isinstance(node, MemberConfig)]:
+        operate_members(config, lambda operator: _publish_members(operator, members))
+    if opened:
+        administer(config, _publish_disks, quiet=True)
+    return config
+
+
+def one_machine() -> Refused:
+    """The refusal to invite hosts to a cluster that has no address for them."""
+    return Refused(
+        "OneMachine",
+        "this cluster runs on one machine; `trilith host add --address ADDRESS` opens it, with the address at which "
+        "other hosts reach this one",
+    )
+
+
+def _add_addresses(config: Config, host: str) -> Config:
+    require_reachable_name(host)
+    nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
+    ports = host_ports(host, len(nodes))
+    operate_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
+    say(f"opening the cluster to other hosts, at {host}")
+    if config.copies < COPIES:
+        then = (
+            "They get three with the third host" if gains_copies(config) else f"After the hosts have joined, {BY_HAND}"
+        )
+        say(f"its buckets keep copies = {config.copies}, and three are needed to lose a host. {then}")
+    folder = config.path(config.identity.tls)
+    make_ca(folder, config.cluster_id)
+    for node in config.nodes:
+        make_node_certificate(folder, node.name, role_of(node))
+    return set_dials(config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=True)})
+
+
+def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
+    """Wait until a node listens at its `dial`, unless it is stopped. Raises Unavailable (NotReachable)."""
+    place, until = address(node.dial, config.base), time.monotonic() + LISTEN_S
+    while isinstance(place, TcpAddress):
+        try:
+            socket.create_connection((place.host, place.port), LISTEN_S).close()
+        except OSError as error:
+            if not is_taken(address(node.listen, config.base)):
+                return
+            if time.monotonic() > until:
+                raise Unavailable(
+                    "NotReachable",
+                    f"{node.name} does not listen at {place}: {error}. Its log has the reason; if it runs an earlier "
+                    f"release, run `trilith process restart {node.name}`. Then run this again",
+                ) from error
+            time.sleep(_POLL_S)
+        else:
+            return
+
+
+async def _publish_members(operator: Operator, members: list[MemberConfig]) -> None:
+    assignments = (await operator.leader()).in_force.assignments
+    for node in members:
+        assigned = assignments.get(node.slot)
+        # A member that has moved away keeps its address, although cluster.toml here may still have the old one.
+        if assigned is not None and not (assigned.address and host_of(address(assigned.address, operator.config.base))):
+            await set_address(operator, node.slot, node.dial)
+
+
+async def _publish_disks(admin: Admin) -> None:
+    await publish_addresses(admin.meta.client, admin.config, await admin.space())
+
+
+def other_hosts(config: Config) -> set[str]:
+    """The addresses of the other hosts that have a disk. Raises Unavailable."""
+    disks = disks_in_use(administer(config, Admin.space, quiet=True))
+    return {*map(host_of_disk, disks)} - {"", own_host(config)}
+
+
+def check_public_access(config: Config, access: PublicAccess) -> None:
+    """Raises Refused (BadConfig, BadKeys, BadName) if this host cannot serve clients in that way."""
+    if access.loopback:
+        raise Refused("BadConfig", f"other machines cannot reach {access.url}; give --public-url a name of the hosts")
+    check_access(config.path(config.identity.tls), access)
+    warning = plain_port_warning(config)
+    for api in local_nodes_only(config).api:
+        listen, port = parse_listen(api.object_listen)
+        if not is_loopback(listen):
+            raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
+        if not (config.s3.public_listen or warning) and listens_on_all_addresses(port):
+            advice = "start this host with a plain `trilith up`, or leave out --public-url"
+            if api.tls_cert:
+                advice = (
+                    "this host has its own certificate, so leave out --public-url. When the hosts have joined, run "
+                    "`trilith certificate set CERTIFICATE KEY` and "
+                    f"`trilith settings set s3.public_listen=0.0.0.0 s3.public_url={access.url}`"
+                )
+            raise Refused("BadConfig", f"port {port} is open on all addresses already; {advice}")
+
+
+def open_to_clients(config: Config, access: PublicAccess) -> Config:
+    """Serve clients on other machines, here and on the hosts that join. Returns the new configuration.
+
+    `check_public_access` comes first. Raises Refused (OtherHosts), Unavailable.
+    """
+    host, warning = own_host(config), plain_port_warning(config)
+    if other_hosts(config):
+        if config.s3.public_listen and config.s3.public_url == access.url:  # a repeated command
+            return config
+        raise Refused(
+            "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"
+        )
+    provide(config.path(config.identity.tls), access, [host])
+    if warning:
+        say(warning)
+    return change_settings(config, {"s3.public_url": access.url, **https_settings(config, host)}, write=True)

@@ -1,0 +1,62 @@
+"""Invitations based on a secret that all hosts are given in advance, so that nobody has to copy a token.
+
+The key of the invitation's certificate is derived from the secret, and the certificate has no random part. So both
+sides can compute the whole token. Anybody can fetch the certificate and use it to test guesses of the secret. Therefore
+the secret must be long, and each guess takes a tenth of a second.
+"""
+
+import hashlib
+import hmac
+from datetime import UTC, datetime
+from functools import lru_cache
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.x509.oid import NameOID
+
+from api.host.joining.exchange import fingerprint
+from api.host.joining.protocol import SECRET_BYTES, Token
+from cluster.errors import Refused
+from cluster.ports import INVITATION_PORT
+from cluster.typed_files import read_text
+
+LENGTH_MIN = 32
+"""The minimum length of a secret, in characters."""
+
+_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
+"""The certificate's period of validity. A host checks only the certificate's hash, and ignores these dates."""
+
+
+def read_secret(file: Path) -> bytes:
+    """The secret in a file, without white space around it. Raises Refused (BadSecret)."""
+    try:
+        secret = read_text(file).strip()
+    except OSError as error:
+        raise Refused("BadSecret", f"{file} cannot be read: {error.strerror}") from None
+    if len(secret) < LENGTH_MIN:
+        raise Refused(
+            "BadSecret",
+            f"the secret in {file} is shorter than {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one",
+        )
+    return secret.encode()
+
+
+def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
+    """The token for an invitation at a host, and its certificate and key (PEM)."""
+    proof, certificate, key = _derive(secret)
+    return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, key
+
+
+@lru_cache(maxsize=1)
+def _derive(secret: bytes) -> tuple[bytes, bytes, bytes]:
+    root = hashlib.scrypt(secret, salt=b"trilith invitation", n=2**14, r=8, p=2, dklen=32)
+    key = Ed25519PrivateKey.from_private_bytes(hmac.digest(root, b"key", "sha256"))
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "invitation")])
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, _BEGIN, _END)
+    certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM)
+    private = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return hmac.digest(root, b"secret", "sha256")[:SECRET_BYTES], certificate, private

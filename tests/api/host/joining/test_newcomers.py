@@ -1,0 +1,137 @@
+"""Hosts of `trilith autojoin` that have no cluster: who creates one, who joins when, and what clients get meanwhile."""
+
+import http.client
+from contextlib import closing
+from itertools import permutations, product
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from api.host.joining import admission, newcomer
+from api.host.joining.newcomer import Arrival, is_empty
+from api.host.joining.peers import Peers, why_not_founder
+from api.host.joining.protocol import Newcomer, Noted
+from api.host.waiting_port import WaitingPort
+from cluster.errors import Refused
+from cluster.local.create import DRAFT_NAME
+from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
+from cluster.ports import free_ports
+from metaraft.protocol.model import Disk, SpaceInfo
+from tests.polling import until
+from tests.ports import own_address
+
+
+def founders(*hosts):
+    return [
+        own.name
+        for own in hosts
+        if not why_not_founder(own, {one.name: one for one in hosts if one.name in own.hosts}, {})
+    ]
+
+
+def empty(name, hosts="abc"):
+    return Newcomer(name, tuple(hosts), is_empty=True, is_joining=False)
+
+
+def test_lists_in_any_order_have_one_founder():
+    for lists in product(permutations("abc"), repeat=3):
+        assert len(founders(*map(empty, "abc", lists))) == 1
+    assert founders(*(empty(name, "cab") for name in "abc")) == ["c"]
+
+
+@pytest.mark.parametrize("third", [[], [empty("c", "abcd")], [Newcomer("c", tuple("abc"), False, False)]])
+def test_a_host_that_is_silent_has_another_list_or_has_data_prevents_a_new_cluster(third):
+    assert founders(empty("a"), empty("b"), *third) == []
+
+
+def test_data_counts_unless_an_interrupted_creation_has_left_it(tmp_path):
+    assert is_empty(tmp_path, ())
+    (tmp_path / "meta-1/journal").mkdir(parents=True)
+    assert not is_empty(tmp_path, ())
+    (tmp_path / DRAFT_NAME).touch()
+    assert is_empty(tmp_path, ())
+
+
+@pytest.fixture
+def peers(tmp_path, monkeypatch):
+    monkeypatch.setattr(newcomer, "RETRY_S", 0.02)
+    (tmp_path / "secret").write_text("0123456789abcdef" * 2)
+    names = [own_address(number) for number in (7, 8, 9)]
+    return [Peers(",".join(names), name, tmp_path / "secret") for name in names]
+
+
+def arrive(nursery, peers, said):
+    arrival, joined = Arrival(peers.secret_file.with_name(peers.own), peers, {"disks": ()}, said.append), trio.Event()
+    nursery.start_soon(arrival.announce, joined)
+    nursery.start_soon(arrival.obtain_files)
+    return joined
+
+
+async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_empty(peers, monkeypatch):
+    created, said = [], []
+    monkeypatch.setattr(newcomer, "create_cluster", lambda folder, _: created.append(folder.name))
+    async with trio.open_nursery() as nursery:
+        arrive(nursery, peers[0], said)
+        arrive(nursery, peers[1], [])
+        await until(lambda: any(line.startswith(f"waiting for {peers[2].own} ") for line in said))
+        assert not created
+        arrive(nursery, peers[2], [])
+        assert await until(lambda: created) == [peers[0].own]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_former_release", [False, True])
+async def test_newcomers_join_one_at_a_time_at_any_host(peers, monkeypatch, is_former_release):
+    async def invite(_request):
+        if is_former_release:
+            raise Refused("BadRequest", "the request cannot be read")
+        return Noted()
+
+    joins, said = [], []
+    monkeypatch.setattr(newcomer, "write_host", lambda token, folder, *_: joins.append((folder.name, token.host)))
+    async with trio.open_nursery() as nursery:
+        joined = {one.own: arrive(nursery, one, said) for one in peers[:2]}
+        await until(peers[2].survey, lambda answers: len(answers.newcomers) == 2)
+        nursery.start_soon(peers[2].serve, invite, trio.Event())
+        await until(lambda: joins and f"waiting until {joins[0][0]} has joined" in said)
+        [(first, _)] = joins
+        joined[first].set()
+        await until(lambda: len(joins) == 2)
+        nursery.cancel_scope.cancel()
+    assert sorted(joins) == [(one.own, peers[2].own) for one in peers[:2]]
+
+
+async def test_a_host_counts_as_removed_if_it_has_neither_keys_nor_nodes(monkeypatch):
+    def returns(value):
+        async def call(*_, **__):
+            return value
+
+        return call
+
+    withdrawn = {"removed": True, "half-replaced": True, "joining": False}
+    entries = [KeyEntry(NodeKey("api", "api", one.encode()), one, 1, b"", b"", withdrawn[one]) for one in withdrawn]
+    space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "zone", 100, address="tcp:half-replaced:9010"),))
+    nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
+    monkeypatch.setattr(admission, "read_members", returns([]))
+    monkeypatch.setattr(admission, "read_registry", returns(Registry(entries=tuple(entries))))
+    assert await admission.read_known_hosts(None, None, nodes) == ({"half-replaced"}, {"removed"})
+
+
+async def test_a_waiting_host_is_live_and_refuses_all_else_with_its_reason():
+    port, [number] = WaitingPort(), free_ports(1)
+
+    def request(method, path, body=None):
+        with closing(http.client.HTTPConnection("127.0.0.1", number)) as connection:
+            connection.request(method, path, body)
+            with connection.getresponse() as response:
+                return response.status, response.getheader("x-unhealthy")
+
+    port.report("waiting for b")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(port.run, f"127.0.0.1:{number}")
+        await trio.testing.wait_all_tasks_blocked()
+        assert await trio.to_thread.run_sync(request, "GET", "/minio/health/live") == (200, None)
+        for words in (("GET", "/minio/health/cluster/read"), ("HEAD", "/b/k"), ("PUT", "/b/k", bytes(4_000_000))):
+            assert await trio.to_thread.run_sync(request, *words) == (503, "waiting for b")
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,76 @@
+"""`trilith up`: when a host counts as ready, and what it says otherwise."""
+
+import pytest
+
+from api.host.readiness import awaited, describe, exit_code, may_find_more, missing
+
+ALL = {"meta-1", "meta-2", "meta-3", "chunk-1", "chunk-2", "api-1", "steward-1"}
+FIRST = {"meta-1", "chunk-1", "api-1"}
+
+
+def facts(*down, leader="meta-1", ready=True, blocked="", disk="ok"):
+    return {
+        "members": [{"name": name, "up": name not in down} for name in ("meta-1", "meta-2", "meta-3")],
+        "chunkds": [
+            {"name": name, "up": name not in down, "state": state, "reason": "EIO"}
+            for name, state in (("chunk-1", disk), ("chunk-2", "ok"))
+        ],
+        "leader": leader,
+        "ready": ready,
+        "state": "unavailable" if blocked or not leader else "ok",
+        "reasons": [blocked],
+    }
+
+
+@pytest.mark.parametrize(
+    ("status", "own", "failed", "expected"),
+    [
+        (facts(), ALL, [], None),
+        (facts("meta-2", "chunk-1"), ALL, [], "chunk-1, meta-2 not up"),
+        (facts(leader=None), ALL, [], "no leader yet"),
+        (facts(ready=False), ALL, ["steward-1"], "disks and the default bucket are not registered yet"),
+        (facts("meta-2"), ALL, ["meta-2"], None),
+        (facts("meta-2", leader=None), ALL, ["meta-2"], "no leader yet"),
+        (facts("meta-2", "meta-3"), ALL, ["meta-2"], "meta-3 not up"),
+        (facts("meta-2", "meta-3", leader=None), ALL, ["meta-2", "meta-3"], None),
+        (facts("meta-2", "meta-3", "chunk-2", leader=None), FIRST, [], None),
+        (facts("chunk-1", "meta-3"), FIRST, [], "chunk-1 not up"),
+    ],
+)
+def test_a_start_waits_neither_for_failed_nodes_nor_for_other_hosts(status, own, failed, expected):
+    assert awaited(status, own, failed) == expected
+
+
+def test_other_hosts_are_awaited_for_a_moment():
+    assert may_find_more(facts("meta-3", leader=None), FIRST)
+    assert may_find_more(facts("chunk-2"), FIRST)
+    assert may_find_more(facts(leader=None), FIRST)
+    assert not may_find_more(facts(), FIRST)
+    assert not may_find_more(facts("meta-2"), ALL)
+
+
+def test_a_host_is_ready_without_other_hosts_and_without_a_member_that_has_moved():
+    assert missing(facts(), ALL, {}) is None
+    assert missing(facts("meta-3", "chunk-2"), FIRST, {}) is None
+    assert missing(facts(), ALL, {"meta-2": "meta-2 was replaced"}) is None
+
+
+@pytest.mark.parametrize(
+    ("status", "own", "failed", "serves", "code", "line"),
+    [
+        (facts("meta-2"), ALL, ["meta-2"], True, 8, "meta-2 failed"),
+        (facts(), ALL, ["steward-1"], True, 8, "steward-1 failed"),
+        (facts(disk="failed"), ALL, [], True, 8, "chunk-1 has the state failed: EIO"),
+        (facts(blocked="all disks are full"), FIRST, [], True, 8, "all disks are full"),
+        (facts(blocked="too few disks") | {"copies": 3}, ALL, [], True, 0, "too few disks"),
+        (facts("chunk-1", "chunk-2"), ALL, ["chunk-1", "chunk-2"], False, 5, "chunk-2 failed"),
+        (facts("meta-1", "chunk-1", leader="meta-2"), {"api-1"}, ["meta-1", "chunk-1"], False, 5, "meta-1 failed"),
+        (facts("meta-2", "meta-3", leader=None), FIRST, [], False, 0, "no quorum: no response from meta-2, meta-3"),
+        (facts("meta-1", "meta-3", leader=None), FIRST, ["meta-1"], False, 5, "meta-1 failed"),
+    ],
+)
+def test_any_other_host_says_what_is_missing(status, own, failed, serves, code, line):
+    found = missing(status, own, {name: f"{name} failed" for name in failed})
+    assert (found.serves, exit_code(found)) == (serves, code)
+    assert f"  {line}" in describe(found).splitlines()
+    assert "ready" not in describe(found)
