@@ -126,10 +126,10 @@ def _serve_tests() -> None:
 
     gc.disable()  # imports leave little garbage
     _put_on_path()
-    from chaos.harness.lazy_dataclasses import compile_methods_lazily
+    from api.testing.lazy_dataclasses import compile_methods_lazily
 
     compile_methods_lazily()
-    from chaos.harness.empty_stores import main as serve
+    from api.testing.empty_stores import main as serve
 
     serve(like_minio=sys.argv[1] == "minio")
 

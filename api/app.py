@@ -50,8 +50,8 @@ from api.kms.administration import KeyAdministration
 from api.kms.object_keys import ObjectKeys
 from api.kms.problems import KeyProblems
 from api.kms.service import KeyService
-from api.minio_admin.dialect import AdminDialect
-from api.minio_admin.request import Components
+from api.minio.admin.dialect import AdminDialect
+from api.minio.admin.request import Components
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response

@@ -21,7 +21,7 @@ from hypercorn.typing import HTTPScope
 
 from api.http.messages import Request, Response
 from api.iam.dialect import is_query_request
-from api.minio_admin.dialect import AdminDialect
+from api.minio.admin.dialect import AdminDialect
 from api.native.routes import TRANSACTIONS
 from api.s3.auth.signature import is_signed
 from api.s3.formats.multipart_form import is_form

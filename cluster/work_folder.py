@@ -40,7 +40,7 @@ UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""
 
 MINIO_CONFIG_FILE = "minio-config.json"
-"""What `mc admin config` has set (`api.minio_config.stored`)."""
+"""What `mc admin config` has set (`api.minio.config.stored`)."""
 
 RETIRED_FILE = "credentials.retired"
 """Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""

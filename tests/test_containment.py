@@ -9,11 +9,11 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from api.cli.minio_server.takeover import closed_ports
 from api.edge.cache import fills
 from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
 from api.host.joining.protocol import Joined, Noted, Token
 from api.host.waiting_port import WaitingPort
+from api.minio.takeover import closed_ports
 from api.operator.metrics.siblings import Siblings
 from api.s3.protocol.long_responses import LongResponses
 from api.server import server as http_server

@@ -78,7 +78,7 @@ api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console
 api.console, api.s3 < api
 api.operator.metrics < api.extras < api
-api.iam, api.minio_config, api.operator.metrics < api.minio_admin < api
+api.iam, api.minio.config, api.operator.metrics < api.minio.admin < api
 api.operator.status < api.alerts < api, api.cli
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
@@ -95,8 +95,8 @@ api.admin.check < api.backup, api.recovery < api.cli
 api.cli < api.cli.check < api.cli.disks < api.cli.hosts
 api.cli.local < api.cli.metadata, api.cli.disks
 api.cli.check, api.cli.minio_server < api.cli.metadata < api.cli.hosts
-api.cli.minio_server.ranges, api.minio_config < api.cli.importing, api.cli.minio_server
-api.minio_admin, api.s3.minio < api.cli.importing
+api.minio.server.ranges, api.minio.config < api.cli.importing, api.cli.minio_server
+api.minio.admin, api.s3.minio < api.cli.importing
 api.cli.users < api.cli.events, api.cli.importing
 api.s3.settings < api.cli.importing < api.cli.minio_server
 chaos.harness < chaos.load < chaos.faults

@@ -122,7 +122,7 @@ _backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 SECTIONS: dict[str, dict[str, Entry]] = {
     "Start here": {
         "up": Lazy("api.host.run:up", "Run a cluster on this host; the first start creates it."),
-        "server": Lazy(".minio_server.command:server", "Run a cluster with the arguments and variables of MinIO."),
+        "server": Lazy("api.minio.server.run:server", "Run a cluster with the arguments and variables of MinIO."),
         "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
         "bucket": _group(_BUCKET_HELP, _BUCKET),
         "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),

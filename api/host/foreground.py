@@ -115,7 +115,7 @@ class _HostAddress:
 
 type Next = Literal["stop", "restart", "execute"]
 """What follows the end of a host's nodes. They restart with another address or from a work folder. A server executes
-its command anew at SIGUSR2 (`api.minio_admin.service`)."""
+its command anew at SIGUSR2 (`api.minio.admin.service`)."""
 
 
 async def run(

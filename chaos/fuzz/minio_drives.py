@@ -20,15 +20,15 @@ import msgspec
 import trio
 from xxhash import xxh64_intdigest
 
-from api.cli.importing.direct import VERIFIED
-from api.cli.importing.listing import Version
-from api.cli.importing.minio_drives.client import DriveClient
-from api.cli.importing.minio_drives.files import SYSTEM
-from api.cli.importing.minio_drives.users import plan_users
-from api.cli.importing.minio_drives.volume import Volume
-from api.cli.importing.source_settings import read_settings
 from api.client.parts import etag_of_parts
 from api.client.s3 import path_of
+from api.importing.direct import VERIFIED
+from api.importing.listing import Version
+from api.importing.source_settings import read_settings
+from api.minio.drives.client import DriveClient
+from api.minio.drives.files import SYSTEM
+from api.minio.drives.users import plan_users
+from api.minio.drives.volume import Volume
 from chaos.fuzz.damage import damage
 from chaos.fuzz.run import Sent
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused

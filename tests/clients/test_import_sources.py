@@ -12,13 +12,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.importing import listing, s3_command
-from api.cli.importing.settings import set_versioning
-from api.cli.importing.source import SourceClient
+from api.cli.importing import s3_command
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client, path_of
-from tests.api.cli.importing.buckets import put, put_parts
+from api.importing import listing
+from api.importing.settings import set_versioning
+from api.importing.source import SourceClient
+from tests.api.importing.buckets import put, put_parts
 from tests.clients import other_stores
 from tests.clients.other_stores import ACCESS, READER, SECRET
 from tests.clients.scenarios.steps import MIB, new_name

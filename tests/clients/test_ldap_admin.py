@@ -6,9 +6,9 @@ import pytest
 
 from api.access.external import stand_in_name
 from api.iam.ldap import users
-from api.minio_admin import encryption
+from api.minio.admin import encryption
 from cluster.config import S3Config
-from tests.api.minio_admin.client import Admin
+from tests.api.minio.admin.client import Admin
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import running_cluster

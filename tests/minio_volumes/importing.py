@@ -6,12 +6,12 @@ from typing import NamedTuple
 import trio
 from click.testing import CliRunner
 
-from api.cli.importing.minio_drives.client import DriveClient
-from api.cli.importing.minio_drives.survey import survey
-from api.cli.importing.minio_drives.volume import Volume
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
+from api.minio.drives.client import DriveClient
+from api.minio.drives.survey import survey
+from api.minio.drives.volume import Volume
 from cluster.config import S3Config
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster

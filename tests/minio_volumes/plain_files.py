@@ -3,9 +3,9 @@
 import json
 import os
 
-from api.cli.importing.minio_drives.shards import Check, stored_bytes
-from api.cli.importing.minio_drives.users import user_files
-from api.cli.importing.minio_drives.volume import Volume
+from api.minio.drives.shards import Check, stored_bytes
+from api.minio.drives.users import user_files
+from api.minio.drives.volume import Volume
 from tests.minio_volumes.volumes import VARIABLES, unpack
 
 BUCKETS = ("empty", "plain", "secret")

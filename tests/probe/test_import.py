@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.importing.listing import keys
 from api.cli.importing.s3_command import JOBS_DEFAULT
-from api.cli.importing.settings import set_versioning
 from api.client.s3 import S3Client
+from api.importing.listing import keys
+from api.importing.settings import set_versioning
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from cluster.local.create import Shape
 from tests import folders
-from tests.api.cli.importing.buckets import content, put, put_parts
+from tests.api.importing.buckets import content, put, put_parts
 from tests.driver import TRILITH
 from tests.patience import patient
 from tests.polling import block_until

@@ -12,7 +12,7 @@ import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.minio_admin.encryption import encrypt
+from api.minio.admin.encryption import encrypt
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, renew

@@ -9,10 +9,10 @@ from itertools import cycle, islice
 import pytest
 import trio
 
-from api.cli.minio_server import command
 from api.data.late_acks import ShortReports
 from api.data.writer import Writer
 from api.host.folders.monitor import Care
+from api.minio.server import run as command
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of

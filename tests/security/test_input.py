@@ -124,8 +124,8 @@ UNPACKING_NOTHING_OF_CLIENTS = [
     "api/console/zips/writer.py",
     "api/steward/report_steps.py",
     "chaos/combined/reported_objects.py",
-    "api/cli/importing/hidden_keys.py",  # reads only the names in an archive from the source of an import
-    "api/cli/importing/iam_export.py",
+    "api/importing/hidden_keys.py",  # reads only the names in an archive from the source of an import
+    "api/minio/users/export.py",
     "api/backup/destination.py",
     "api/data/frames.py",
 ]

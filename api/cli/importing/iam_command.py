@@ -6,15 +6,15 @@ from pathlib import Path
 
 import click
 
-from api.cli.importing.iam_creation import Creation
-from api.cli.importing.iam_export import Export, read_export
-from api.cli.importing.iam_plan import UserPlan
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
 from api.client.endpoint import find
 from api.client.ports import find_operator
 from api.client.progress import shown
-from api.minio_config.variables import Variables
+from api.minio.config.variables import Variables
+from api.minio.users.creation import Creation
+from api.minio.users.export import Export, read_export
+from api.minio.users.plan import UserPlan
 from cluster.exit_codes import CommandExit
 
 

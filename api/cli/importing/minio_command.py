@@ -7,21 +7,21 @@ from pathlib import Path
 
 import click
 
-from api.cli.importing.minio_drives.client import source_of
-from api.cli.importing.minio_drives.listed import Listings
-from api.cli.importing.minio_drives.survey import Survey, survey
-from api.cli.importing.minio_drives.users import plan_users
-from api.cli.importing.minio_drives.volume import Volume
-from api.cli.importing.minio_drives.whole import import_surveyed
 from api.cli.importing.printing import end_with, print_plan, printed_progress
-from api.cli.importing.report import Report
-from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
-from api.cli.minio_server.ranges import expand_ranges
 from api.cli.options import plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find
 from api.client.ports import find_operator
 from api.client.progress import shown
+from api.importing.report import Report
+from api.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
+from api.minio.drives.client import source_of
+from api.minio.drives.listed import Listings
+from api.minio.drives.survey import Survey, survey
+from api.minio.drives.users import plan_users
+from api.minio.drives.volume import Volume
+from api.minio.drives.whole import import_surveyed
+from api.minio.server.ranges import expand_ranges
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_seconds

@@ -7,12 +7,12 @@ from dataclasses import replace
 
 import click
 
-from api.cli.importing.report import Names, Report
-from api.cli.importing.run import BucketPlan, Options, Plan, plan_import, run_import
-from api.cli.importing.source import Source
 from api.cli.output import print_json, say
 from api.client.endpoint import Access
 from api.client.progress import shown
+from api.importing.report import Names, Report
+from api.importing.run import BucketPlan, Options, Plan, plan_import, run_import
+from api.importing.source import Source
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
 

@@ -5,14 +5,14 @@ import os
 
 import click
 
-from api.cli.importing.follow import follow_source
 from api.cli.importing.printing import end_with, import_and_print, printed_progress
-from api.cli.importing.report import Report
-from api.cli.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
-from api.cli.importing.source import Place, Source, SourceClient
 from api.cli.options import BUCKET, plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find, require_endpoint
+from api.importing.follow import follow_source
+from api.importing.report import Report
+from api.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
+from api.importing.source import Place, Source, SourceClient
 from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
 from cluster.typed_files import read_text

@@ -15,7 +15,6 @@ from api.backup.opening import is_destination
 from api.cli.metadata.full_backup import run_option
 from api.cli.metadata.full_restore import FullRestore
 from api.cli.metadata.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
-from api.cli.minio_server.folders import cluster_folders, expand, server_shape
 from api.cli.options import dir_option, directory_argument, json_option, shape_options
 from api.cli.output import print_json
 from api.client.endpoint import directory_of
@@ -23,6 +22,7 @@ from api.client.progress import shown
 from api.host.first_start import disk_option, member_dir_option, public_options
 from api.host.owner import start_as_owner
 from api.host.run import address_option, new_shape
+from api.minio.server.folders import cluster_folders, expand, server_shape
 from api.recovery.steps import adopt_disk
 from chunkd.adopt import look
 from cluster.config import FILE_NAME, Config, Identity, load

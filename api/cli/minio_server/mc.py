@@ -18,13 +18,13 @@ import click
 
 from api.cli.commands import LISTED, Lazy
 from api.cli.grammar import load
-from api.cli.minio_server.buckets import MODES, Statement, with_mode
-from api.cli.minio_server.settings import WELL_KNOWN_KEY, given_root_key
 from api.client.endpoint import Access, checked_keys, require_endpoint
 from api.client.http import Response
 from api.client.s3 import S3Client, path_of
-from api.minio_admin.encryption import encrypt
-from api.minio_config.variables import Variables
+from api.minio.admin.encryption import encrypt
+from api.minio.config.variables import Variables
+from api.minio.server.buckets import MODES, Statement, with_mode
+from api.minio.server.settings import WELL_KNOWN_KEY, given_root_key
 from cluster.errors import UNDECODABLE, Refused, TrilithError, suppress_refused
 from cluster.typed_files import read_bytes
 

@@ -7,7 +7,7 @@ import trio
 from api.steward import replication
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
-from tests.api.cli.importing.between_clusters import (
+from tests.api.importing.between_clusters import (
     _environment,  # noqa: F401 - a fixture
     run,
 )

@@ -9,14 +9,14 @@ from xml.etree import ElementTree as ET
 import msgspec
 import pytest
 
-from api.minio_config.settings import given_settings
-from api.minio_config.variables import Variables
+from api.minio.config.settings import given_settings
+from api.minio.config.variables import Variables
 from cluster.config import S3Config
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig, invalid_oidc
 from tests.api.console.issuer_sign_in import PAGE, sign_in
 from tests.api.iam.issuer import running_issuer, token_of
-from tests.api.minio_admin.client import Admin
+from tests.api.minio.admin.client import Admin
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
@@ -128,7 +128,7 @@ async def test_the_console_signs_in_at_minios_address_with_claims_of_user_info(i
 
 
 async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_is_removed(issuer, monkeypatch):
-    monkeypatch.setattr("api.minio_admin.encryption.encrypt", lambda _, data: data)
+    monkeypatch.setattr("api.minio.admin.encryption.encrypt", lambda _, data: data)
     issuer.claims["policy"] = "readwrite"
     async with cluster_for(issuer) as cluster:
         await sign_in(ann := Person(cluster), issuer, issuer.url.rstrip("/"))

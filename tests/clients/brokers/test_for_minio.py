@@ -11,10 +11,10 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from api.cli.minio_server import steps
 from api.events.senders import Destination
-from api.minio_config.targets import given_targets
-from api.minio_config.variables import Variables
+from api.minio.config.targets import given_targets
+from api.minio.config.variables import Variables
+from api.minio.server import steps
 from cluster.errors import Unavailable
 from tests.api.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, Server, send

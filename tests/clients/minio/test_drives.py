@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 
-from api.cli.importing.minio_drives.survey import fingerprint, survey
-from api.cli.importing.minio_drives.users import plan_users
-from api.cli.importing.minio_drives.volume import Volume
 from api.client.s3 import S3Client
+from api.minio.drives.survey import fingerprint, survey
+from api.minio.drives.users import plan_users
+from api.minio.drives.volume import Volume
 from cluster.errors import Refused
 from tests.clients.environments import program
 from tests.minio_volumes.importing import assert_readable, with_target

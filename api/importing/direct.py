@@ -1,0 +1,58 @@
+"""The base of a source that is no S3 server, and answers the import's requests in this process."""
+
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Mapping
+from http.client import HTTPMessage
+from typing import Any
+
+from api.client.endpoint import Access
+from api.client.http import Response
+from api.client.s3 import S3Client
+from api.importing.listing import ListsItself, Version
+from cluster.errors import Refused
+
+VERIFIED = "x-trilith-verified"
+"""The header of an `Answer` whose pieces the source verifies itself, for example by the tags of a cipher."""
+
+BY_SHARDS = "by shards"
+"""Its value if each shard matches its hash, but nothing shows that they are joined rightly. The report counts these."""
+
+
+class DirectClient(S3Client, ListsItself):
+    """Reads the files of a stopped MinIO for one thread."""
+
+    def __init__(self) -> None:
+        super().__init__(Access("", "", ""))
+
+    @abstractmethod
+    def call(self, method: str, path: str, **options: Any) -> Response:
+        """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refused_answer`, or Corrupt."""
+
+    def allows_every_origin(self) -> bool:
+        """Whether MinIO's setting `cors_allow_origin` has its default."""
+        return True
+
+    def read_differently(self, _bucket: str, _version: Version, /) -> bool:
+        """Choose other shards for a version whose bytes did not match its ETag. False if no choice is left."""
+        return False
+
+
+class Answer(Response):
+    """A successful response of a `DirectClient`. Header values are Latin-1, as `http.client` returns them."""
+
+    def __init__(self, headers: Mapping[str, str], pieces: Iterable[bytes] = ()) -> None:
+        self._key = None
+        self.status = 200
+        self.headers = HTTPMessage()
+        for name, value in headers.items():
+            self.headers.set_raw(name, value)
+        self._pieces = filter(None, pieces)
+
+    def pieces(self) -> Iterator[bytes]:
+        """The body in pieces."""
+        return self._pieces
+
+
+def refused_answer(status: int, code: str, message: str = "") -> Refused:
+    """The error for an error response of S3."""
+    return Refused(code, message or code, detail={"status": str(status), "store": "source"})

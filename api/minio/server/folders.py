@@ -1,0 +1,174 @@
+"""The folders of `trilith server`: their names on the command line, and what they have before the start."""
+
+import os
+import re
+import stat
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any
+
+from api.cli.options import shape_of
+from api.host.folders.folder import Access
+from api.host.folders.folder_set import HANG_S, PATIENCE_S
+from api.host.folders.own_files import config_in, read_copy, read_files
+from api.host.owner import start_as_owner
+from api.minio.server.ranges import expand_ranges
+from api.operations.names import invalid_bucket
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused, suppress_refused
+from cluster.limits import HOST_DISKS_MAX
+from cluster.local.accounts import account_of
+from cluster.local.create import Shape, require_shared_maps
+from cluster.local.hosts import is_open_to_hosts, is_this_host, refuse_copy
+from cluster.local.owner import other_owner, refuse_files_of_root
+from cluster.local.restored import ASIDE, refuse_unfinished_recovery
+from cluster.local.supervisor import RUN_NAME
+from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
+from cluster.local.waiting import refuse_waiting_host
+from cluster.work_folder import INNER_NAME
+
+_IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
+_URL = re.compile(r"https?://(([^/]+?)(?::[0-9]+)?)(/.+)")
+_OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
+
+
+def expand(words: Iterable[str]) -> list[Path]:
+    """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
+    names = islice(chain.from_iterable(map(expand_ranges, words)), HOST_DISKS_MAX + 1)
+    folders = [outer_folder(_resolved(name)) for name in _paths([*names])]
+    if len(folders) > HOST_DISKS_MAX:
+        raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
+    for folder in folders:
+        if sum(map(folder.is_relative_to, folders)) > 1:
+            raise Refused("BadFolder", f"{folder} is given twice, or is inside another of the folders")
+    return folders
+
+
+def _resolved(name: str) -> Path:
+    """The path without links; with them if its drive hangs."""
+    found = [Path(os.path.abspath(name))]
+    Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
+    return found[-1]
+
+
+def _paths(names: list[str]) -> list[str]:
+    """MinIO also takes the folders of its own host as URLs."""
+    if not any("://" in name for name in names):
+        return names
+    urls = [*filter(None, map(_URL.fullmatch, names))]
+    if len(urls) < len(names) or len({url[1] for url in urls}) > 1 or not is_this_host(urls[0][2].strip("[]")):
+        command = "trilith autojoin FOLDER --hosts A,B,C --secret-file FILE"
+        raise Refused("BadFolder", f"`trilith server` takes only folders of this host; hosts join by `{command}`")
+    return [url[3] for url in urls]
+
+
+def has_data(words: Iterable[str]) -> bool:
+    """Whether one of the folders has a cluster of Trilith."""
+    with suppress_refused("BadFolder"):
+        return any(_look_at_all(expand(words), lambda one: has_cluster(cluster_folder(one))).values())
+    return False
+
+
+def cluster_folders(given: Sequence[Path]) -> list[Path]:
+    """The cluster's folder in each given folder. An empty drive beside the drives of MinIO gets an inner folder too."""
+    found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
+    if not any(is_outer for _, is_outer in found.values()):
+        return [*given]
+    return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
+
+
+def server_shape(given: dict[str, Any], folders: Sequence[Path]) -> Shape:
+    """A new cluster in the first of these folders. `given` has further options of `trilith init`."""
+    if len(folders) == 1:
+        return shape_of(given, members=1, chunkds=1, apis=1)
+    disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
+    spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
+    return shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks), apis=1)
+
+
+def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
+    """Whether the start must first copy MinIO's data, or check that MinIO has not changed that data."""
+    if given == folders:
+        return False
+    inner = dict(zip(given, folders, strict=True))
+
+    def look(outer: Path) -> Config | None:
+        copy = read_copy(inner[outer])
+        return config_in(copy.files if copy else read_files(inner[outer]))
+
+    found = _look_at_all(given, look)
+    if configs := [*filter(None, found.values())]:
+        return any(one.is_taking_over or (one.takeover and may_have_run(one.takeover, found)) for one in configs)
+    return any(os.path.exists(one / MINIO_NAME) for one in found)
+
+
+def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
+    """The results for the folders whose drives respond."""
+    found: dict[Path, T] = {}
+
+    def note(folder: Path) -> None:
+        found[folder] = look(folder)
+
+    accesses = [Access().start(partial(note, one)) for one in folders]
+    for seconds in (HANG_S, PATIENCE_S):
+        for access in () if found and seconds > HANG_S else accesses:
+            access.wait(seconds)
+    return found.copy()
+
+
+def serve_as_owner(folders: Sequence[Path]) -> None:
+    """If root starts a server on the folders of an account of this system, continue as that account.
+
+    MinIO's image runs as root on volumes of any user id. Those ids have no account in the image, so it stays root.
+    Raises Refused (WrongOwner).
+    """
+    owners: dict[Path, int] = {}
+
+    def look(folder: Path) -> None:
+        folder = folder if os.path.exists(folder) else outer_folder(folder)
+        owner = other_owner(folder)
+        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # a new volume, for anybody
+            owners[folder] = owner.st_uid
+
+    for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
+        access.wait(HANG_S)
+    places = (one if one in owners else outer_folder(one) for one in folders)
+    found = {one: uid for one in places if (uid := owners.get(one, 0)) not in _IN_EVERY_IMAGE and account_of(uid)}
+    for folder, uid in found.items():
+        if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
+            start_as_owner(folder, {}, serves=True)
+            return
+
+
+def check_usable(folder: Path) -> None:
+    """Raises Refused if no server may start on a folder."""
+    refuse_files_of_root(folder)
+    refuse_waiting_host(folder)
+    refuse_unfinished_recovery(folder)
+    with suppress_refused("BadConfig"):
+        if is_open_to_hosts(config := load(folder / FILE_NAME)):
+            refuse_copy(config)
+    if (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
+        require_shared_maps(folder)
+
+
+def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+    """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others. The
+    subfolders beside `.minio.sys` belong to MinIO, and are left out."""
+    nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
+    own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
+    empty, others = [], []
+    for folder in map(outer_folder, folders):
+        is_minios = folder not in folders and os.path.exists(folder / MINIO_NAME)
+        if is_minios or folder in own:  # `trilith disk add` takes a whole folder
+            continue
+        for one in sorted(folder.glob("*/")):
+            if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
+                continue
+            if invalid_bucket(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
+                empty.append(one)
+            elif one != folder / config.audit.directory:
+                others.append(one)
+    return empty, others

@@ -1,0 +1,267 @@
+"""The steps of a takeover. They run in a child of `trilith server`, which starts as usual when that child has ended.
+
+1. Hold the server's ports, and answer with 503.
+2. Walk MinIO's folders, and print the plan. A refusal up to here has written nothing.
+3. Create the cluster with an unfinished section `takeover`, and run it on private ports.
+4. Copy. Each step can be repeated, so the next start continues after a kill.
+5. Walk again, because a running MinIO holds no lock. If nothing has changed, record the end on the drives.
+
+A finished takeover comes here only if MinIO may have run since. A walk then decides.
+"""
+
+import math
+import os
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote_plus
+
+import msgspec
+from msgspec.structs import replace
+
+from api.cli.output import say
+from api.client.endpoint import local
+from api.client.http import status_of
+from api.client.s3 import S3Client, path_of
+from api.host.folders.folder_set import FolderSet, require_rights
+from api.host.run import run_on_folders
+from api.importing.report import Report, Total, progress
+from api.minio.config.guards import unobeyed
+from api.minio.config.settings import given_settings
+from api.minio.config.stored import write_stored
+from api.minio.config.targets import given_targets
+from api.minio.config.variables import Variables
+from api.minio.drives.files import state_of_files
+from api.minio.drives.listed import Listings
+from api.minio.drives.survey import Survey, fingerprint, survey
+from api.minio.drives.volume import Volume
+from api.minio.drives.whole import Outcome, import_volume
+from api.minio.server import settings
+from api.minio.server.folders import check_usable
+from api.minio.server.steps import store_targets
+from api.minio.takeover import plan
+from api.minio.takeover.closed_ports import closed_ports
+from api.minio.takeover.losses import describe_losses, require_accepted, require_accepted_change, section
+from cluster.config import FILE_NAME, Config, TakeoverConfig, load
+from cluster.disk import write_file
+from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.local.endpoints import STARTING_FILE, Endpoints
+from cluster.local.sections import edit_config
+from cluster.local.settings import change_settings
+from cluster.local.takeover import COPYING_VARIABLE, RECORD_NAME, REPORT_FILE, has_cluster, may_have_run, stamps_of
+from cluster.ports import join_listen
+from cluster.text import plural
+
+_PRIVATE_PORTS = {"listen": "127.0.0.1", "port": 0, "admin_listen": "127.0.0.1", "admin_port": 0}
+_NAMES_MAX = 5  # in the configuration, for the status
+_LINE_S = 10.0
+_RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
+_AUTO_ENCRYPTION = "s3.new_bucket_encryption"
+
+
+class _Copied(Refused):
+    """Ends the host on the private ports, as each error of a step does."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__("TakingOver", "all is copied")
+        self.outcome = outcome
+
+
+@dataclass
+class Takeover:
+    """`given` are the folders of MinIO, and `paths` the folders of the cluster. `variables` has MinIO's variables, and
+    `options` the options of `trilith up`. `create` makes the cluster, with further fields of its configuration."""
+
+    given: Sequence[Path]
+    paths: Sequence[Path]
+    variables: dict[str, str]
+    options: dict[str, Any]
+    certificate: tuple[str, str] | None
+    create: Callable[..., None]
+
+    def run(self) -> None:
+        """Returns when the cluster may serve, and exits at a signal. Raises TrilithError, OSError."""
+        os.environ[COPYING_VARIABLE] = "1"
+        os.environ.pop("NOTIFY_SOCKET", None)  # systemd must not take the private host for the service
+        listens = [join_listen(self.options[f"{one}listen"], self.options[f"{one}port"]) for one in ("", "admin_")]
+        with closed_ports(listens, self.certificate) as self._show_percent, Listings() as self._listings:
+            fields = {} if any(map(has_cluster, self.paths)) else self._plan()
+            with FolderSet(self.paths, is_server=True, check=check_usable) as folders:
+                folders.open(lambda: self.create(folders, **(fields or self._plan())))
+                state = load(folders.base / FILE_NAME).takeover
+                if state and not state.finished:
+                    self._fill(folders, state)
+                elif state:
+                    self._compare(folders, state)
+
+    @cached_property
+    def _volume(self) -> Volume:
+        return Volume(self.given, self.variables)
+
+    @cached_property
+    def _survey(self) -> Survey:
+        say(f"reading the data of MinIO in {shlex.join(map(str, self.given))}")
+        self._stamps, self._files = stamps_of(self.given), state_of_files(self.given)
+        found, stored = survey(self._volume, listings=self._listings), {}
+        try:
+            stored = self._volume.config()
+        except TrilithError as error:
+            found.losses.add("the settings of `mc admin config`", error.message)
+        variables = Variables(stored | self.variables)
+        self._settings, self._targets = given_settings(variables), given_targets(variables)
+        self._stored = stored
+        for name, reason in unobeyed(variables).items():
+            found.losses.add(f"the setting {name} of `mc admin config`", reason)
+            stored.pop(name, None)
+        if unused := [name for name in variables.unused if name in stored]:
+            found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
+        return found
+
+    def _plan(self) -> dict[str, Any]:
+        """Print the plan, and return the fields of the new configuration."""
+        for path in self.paths:
+            require_rights(path)
+        found, limits = self._survey, settings.first_limits(len(self.paths))
+        storage = plan.choose_storage(found.coding, len(self.paths), self.options["copies"])
+        spaces = plan.measure_space(found, storage, self.paths, limits, compresses="compress" in self._settings)
+        _say_all(
+            section(
+                "Trilith copies this data once, and leaves MinIO's files as they are:",
+                plan.describe(found, storage, spaces),
+            ),
+            section("notes:", found.notes),
+            describe_losses(found.losses),
+        )
+        plan.require_space(spaces)
+        require_accepted(found.losses)
+        return {"coded": storage.coded, "takeover": TakeoverConfig(fingerprint=found.fingerprint)}
+
+    def _fill(self, folders: FolderSet, state: TakeoverConfig) -> None:
+        self._require_same(self._survey.fingerprint, state)
+        values = {key: value for key, value in self._settings.items() if key != _AUTO_ENCRYPTION}
+        write_stored(change_settings(load(folders.base / FILE_NAME), values, write=True), self._stored)
+        folders.refresh(trusts_base=True)
+        outcome = self._run_privately(folders)
+        say("checking that MinIO's data has not changed meanwhile")
+        if state_of_files(self.given) != self._files:
+            self._require_same(fingerprint(Volume(self.given, self.variables)), state)
+        if may_have_run(state := replace(state, stamps=self._stamps), self.given):
+            raise Refused("MinioChanged", "MinIO still runs on these folders. Stop MinIO, and start Trilith again")
+        self._finish(folders, state, outcome)
+
+    def _run_privately(self, folders: FolderSet) -> Outcome:
+        try:
+            run_on_folders(folders, self.options | _PRIVATE_PORTS, [self._copy])
+        except _Copied as copied:
+            return copied.outcome
+        sys.exit()  # a signal has stopped the host
+
+    def _require_same(self, found: str, state: TakeoverConfig) -> None:
+        if found != state.fingerprint:
+            raise Refused(
+                "MinioChanged",
+                "MinIO's data has changed since the copy began. Stop MinIO if it runs. To begin again, move away "
+                f"the unfinished copy, to which no client has written: {shlex.join(map(str, self.paths))}",
+            )
+
+    def _copy(self, config: Config, endpoints: Endpoints) -> None:
+        """A drive or a process that fails during hours of copying must not end the start."""
+        for _ in range(_RETRIES):
+            try:
+                raise _Copied(self._copy_once(config, endpoints))
+            except (Unavailable, OutcomeUnknown) as error:
+                if status_of(error) == "507":
+                    error.message += "; make room, and the next start continues the copy"
+                    raise
+                time.sleep(_RETRY_S)
+                say(f"continuing after an error: {error.message}")
+        raise _Copied(self._copy_once(config, endpoints))
+
+    def _copy_once(self, config: Config, endpoints: Endpoints) -> Outcome:
+        found, report, said_at = self._survey, Report(), -math.inf
+
+        def show(line: str) -> None:
+            nonlocal said_at
+            objects, size = report.copied + report.equal, report.copied_bytes + report.equal_bytes
+            self._show_percent(min(99, 50 * objects // (found.objects or 1) + 50 * size // (found.bytes or 1)))
+            with suppress(OSError):
+                (config.path(config.run) / STARTING_FILE).write_text(line)
+                if time.monotonic() >= said_at + _LINE_S:
+                    said_at = time.monotonic()
+                    say(f"copying: {line}")
+
+        show(f"0 of {found.objects:,} objects")
+        store_targets(self._targets, config, endpoints)
+        access, operator = local(config, endpoints.object), local(config, endpoints.operator)
+        record = Path(config.home, RECORD_NAME)
+        with progress(report, Total(found.objects, found.bytes, is_known=True), show, 1.0):
+            outcome = import_volume(self._volume, access, operator, record, report, found)
+        with S3Client(access) as client:
+            for bucket in found.buckets:
+                with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
+                    _abort_uploads(client, bucket.name)
+        return outcome
+
+    def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
+        losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
+        if outcome.unverified:
+            notes.append(f"no ETag or checksum verifies the whole content of {plural(outcome.unverified, 'version')}")
+        text = _say_all(section("notes:", notes), describe_losses(losses))
+        require_accepted(losses)
+        for one in (one for one in folders.own if text and not one.problem):
+            write_file(one.path / REPORT_FILE, f"{text}\n".encode(), 0o600)
+        names = tuple(name.encode(errors="replace").decode() for name in [*losses.first][:_NAMES_MAX])
+        buckets = tuple(one.name for one in self._survey.buckets[: _NAMES_MAX + 1])
+        now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        state = replace(state, losses=losses.count, notes=len(notes), first_losses=names, first_buckets=buckets)
+        _record(folders, replace(state, finished=now))
+        for one in (one for one in folders.own if not one.problem):
+            shutil.rmtree(one.path / RECORD_NAME, ignore_errors=True)
+        say("the takeover is finished; MinIO's files are unchanged, and `trilith status` names them")
+
+    def _compare(self, folders: FolderSet, state: TakeoverConfig) -> None:
+        given = [outer for outer, one in zip(self.given, folders.folders, strict=True) if not one.hangs]
+        if not may_have_run(state, given):
+            return
+        say("MinIO has run since the takeover, or the volume was copied; checking that MinIO's data has not changed")
+        stamps, found = stamps_of(given), state.fingerprint
+        try:
+            if (volume := Volume(given, self.variables)).buckets():
+                found = fingerprint(volume)
+        except (TrilithError, OSError) as error:
+            say(f"MinIO's data cannot be read, and so counts as changed: {error}")
+            found = f"{sum(stamps) % 2**32:08x}"
+        if found != state.fingerprint:
+            require_accepted_change(found, self.paths)
+        with suppress(Unavailable, OSError):  # a server starts also on read-only drives
+            _record(folders, replace(state, fingerprint=found, stamps=stamps))
+
+
+def _record(folders: FolderSet, state: TakeoverConfig) -> None:
+    """Write the section durably to each folder that works. Raises Unavailable (NotStored)."""
+    edit_config(
+        str(folders.base), lambda document: document.update(takeover=msgspec.json.decode(msgspec.json.encode(state)))
+    )
+    if cause := folders.refresh(trusts_base=True):
+        raise Unavailable("NotStored", f"the end of the takeover is on no drive: {cause}")
+
+
+def _say_all(*texts: str) -> str:
+    if text := "\n".join(filter(None, texts)):
+        say(text)
+    return text
+
+
+def _abort_uploads(client: S3Client, bucket: str) -> None:
+    """A killed start may have begun uploads that its record lacks."""
+    while uploads := [*client.document(path_of(bucket), {"uploads": "", "encoding-type": "url"}).all("Upload")]:
+        for one in uploads:
+            path = path_of(bucket, unquote_plus(one.value("Key") or ""))
+            client.call("DELETE", path, query={"uploadId": one.value("UploadId") or ""}).body()
