@@ -32,17 +32,17 @@ _HOST = {
 }
 _DISK = {
     "list": ".disks.listing:show",
-    "add": ".disks.add:add_disk",
-    "set": ".disks.change:change",
+    "add": "api.admin.local.add_disk:add_disk",
+    "set": "api.cli.disks.commands:change",
     "remove": ".disks.remove:remove",
-    "drain": ".disks.change:drain",
-    "replace": ".disks.replace:replace",
+    "drain": "api.cli.disks.commands:drain",
+    "replace": "api.admin.local.replace_disk:replace",
 }
 _PROCESS = {
-    "restart": ".local.process:restart",
-    "stop": ".local.process:stop",
-    "start": ".local.process:start",
-    "cert": ".local.process:cert",
+    "restart": "api.admin.local.processes:restart",
+    "stop": "api.admin.local.processes:stop",
+    "start": "api.admin.local.processes:start",
+    "cert": "api.admin.local.processes:cert",
 }
 _BUCKET = {
     "list": ".objects.buckets:list_buckets",
@@ -181,13 +181,13 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "class": Lazy(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
     },
     "Maintenance": {
-        "recover": Lazy(".metadata.recover:recover", "Make a working cluster from what is left of a lost one."),
+        "recover": Lazy("api.recovery.recover:recover", "Make a working cluster from what is left of a lost one."),
         "resume": Lazy(".metadata.resume:resume", "Start the work that is paused after a restore."),
         "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
-        "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
-        "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
-        "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
+        "check": Lazy("api.admin.check.text:check", "Verify that the disks have all objects, and repair them."),
+        "apply": Lazy("api.declarations.file.applying:apply", "Set up buckets, users, keys and targets from a file."),
+        "export": Lazy("api.declarations.file.applying:export", "Print such a file for this cluster."),
         "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
         "alert": Lazy(".monitoring.alerts:alert", "Try the webhook that gets the problems of the cluster."),
         "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),
@@ -200,7 +200,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "process": _group(
             "Restart, stop and start single processes of this host.\n\n`trilith status` shows their names.", _PROCESS
         ),
-        "member": Lazy(".metadata.member:member", "Manage the processes that keep the metadata."),
+        "member": Lazy("api.admin.local.replace_member:member", "Manage the processes that keep the metadata."),
     },
     "Tools": {
         "completion": Lazy(".shell.completion:completion", "Print the script for completion in a shell."),
@@ -219,7 +219,7 @@ PREDECESSORS: dict[str, Entry] = {
     "versioning": Lazy(".objects.buckets:versioning"),
     "node": _group(
         "The former name of `trilith disk`, `trilith process` and `trilith host add`.",
-        _DISK | _PROCESS | {"add": ".disks.add:add", "invite": "api.host.joining.invite:invite"},
+        _DISK | _PROCESS | {"add": "api.admin.local.add_disk:add", "invite": "api.host.joining.invite:invite"},
     ),
     "snapshot": _backup,
     "notify": Lazy(".events.notify:notify"),

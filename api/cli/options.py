@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from api.cli.doubts import prefix_doubt, size_doubt
 from api.cli.grammar import Renamed
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client
 from api.client.names import Name, parse, with_key, without_scheme
 from api.client.ports import find_operator
+from api.client.value_warnings import prefix_doubt, size_doubt
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
@@ -86,7 +86,7 @@ def config_of(directory: str | None) -> Config:
 
 
 def warn(doubt: str) -> None:
-    """Print a result of `api.cli.doubts`, except while a shell completes the command line."""
+    """Print a result of `api.client.value_warnings`, except while a shell completes the command line."""
     context = click.get_current_context(silent=True)
     if doubt and not (context and context.resilient_parsing):
         click.echo(f"warning: {doubt}", err=True)

@@ -3,9 +3,9 @@
 import sys
 from pathlib import Path
 
-from api.cli.declarations.commands import apply_file
 from api.cli.output import reporting_errors
 from api.client.endpoint import local
+from api.declarations.file.applying import apply_file
 from cluster.config import FILE_NAME, load
 from cluster.local.hosts import local_nodes_only
 

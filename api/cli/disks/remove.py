@@ -4,10 +4,10 @@ from pathlib import Path
 
 import click
 
+from api.admin.local.processes import wait_until
+from api.admin.local.replace_disk import pid_file
 from api.admin.schema import DiskRemoval
-from api.cli.disks.replace import pid_file
 from api.cli.disks.requests import Printer, request_on_host, request_remotely, takes_printer
-from api.cli.local.process import wait_until
 from api.cli.options import TEXT, config_of, dir_option, endpoint_option, plan_option, yes_option
 from api.cli.output import say
 from api.client.ports import find_remote_operator

@@ -9,7 +9,6 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.doubts import prefix_doubt, suffix_doubt
 from api.cli.events.targets import (
     credentials_body,
     list_targets,
@@ -23,6 +22,7 @@ from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator, war
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
+from api.client.value_warnings import prefix_doubt, suffix_doubt
 from api.events.notifications.rules import is_supported
 from api.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError

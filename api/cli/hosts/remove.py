@@ -9,8 +9,8 @@ from api.admin.action import Admin
 from api.admin.hosts.places import publish_addresses, read_members
 from api.admin.hosts.removal_plan import RemovalPlan
 from api.admin.hosts.remove import apply_host_removal, plan_host_removal
+from api.admin.local.voters import describe_voters
 from api.admin.session import operate
-from api.cli.metadata.voters import describe_voters
 from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say
 from api.data.nodes import Nodes

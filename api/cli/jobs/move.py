@@ -4,7 +4,6 @@ from typing import Any
 
 import click
 
-from api.cli.doubts import target_doubt
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.options import client_of, plan_option, reaches_cluster, warn
@@ -13,6 +12,7 @@ from api.cli.shell.names import complete_name
 from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import shown
+from api.client.value_warnings import target_doubt
 from api.native.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 

@@ -17,9 +17,9 @@ from api.backup.locks import Lock
 from api.backup.mounts import is_beside_data
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
+from api.backup.verified import Verified, verify_backup
 from api.backup.verify import Verdict, report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
-from api.cli.metadata.verified import Verified, verify_backup
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say, table
 from api.client.progress import shown

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.metadata.verified import Verified
+from api.backup.verified import Verified
 from api.cli.output import print_json, table
 from api.client.progress import shown
 from api.http.timestamps import iso_time

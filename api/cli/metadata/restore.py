@@ -11,10 +11,10 @@ from typing import Any
 import click
 import msgspec
 
+from api.admin.local.restore import FullRestore
 from api.backup.opening import is_destination
+from api.backup.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
 from api.cli.metadata.full_backup import run_option
-from api.cli.metadata.full_restore import FullRestore
-from api.cli.metadata.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
 from api.cli.options import dir_option, directory_argument, json_option, shape_options
 from api.cli.output import print_json
 from api.client.endpoint import directory_of

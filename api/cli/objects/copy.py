@@ -11,7 +11,6 @@ from typing import Any, Literal
 
 import click
 
-from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.objects import (
@@ -31,6 +30,7 @@ from api.client.endpoint import Access
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.client.value_warnings import target_doubt
 from cluster.errors import Refused
 
 type Direction = Literal["upload", "download", "inside"]

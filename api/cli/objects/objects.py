@@ -9,7 +9,6 @@ from typing import Any
 
 import click
 
-from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import (
@@ -30,6 +29,7 @@ from api.client.http import Client
 from api.client.progress import shown
 from api.client.removal import removing
 from api.client.spellings import Spellings
+from api.client.value_warnings import target_doubt
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX

@@ -25,7 +25,6 @@ from typing import Literal
 
 import click
 
-from api.cli.doubts import target_doubt
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
@@ -39,6 +38,7 @@ from api.client.names import Name
 from api.client.progress import Meter, shown
 from api.client.removal import removing
 from api.client.spellings import folded
+from api.client.value_warnings import target_doubt
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes

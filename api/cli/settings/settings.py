@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from api.cli.doubts import has_placeholder, size_doubt
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
+from api.client.value_warnings import has_placeholder, size_doubt
 from api.host.owner import prepare_folder
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing

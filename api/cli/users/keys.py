@@ -17,12 +17,12 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.doubts import rights_doubt
 from api.cli.grammar import Verbs
 from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator, warn
 from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
+from api.client.value_warnings import rights_doubt
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials

@@ -112,7 +112,7 @@ def host(
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
     if apply_file:
-        from api.cli.declarations.reading import read_declaration  # slow to import
+        from api.declarations.file.reading import read_declaration  # slow to import
 
         read_declaration(apply_file)
     os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined

@@ -30,12 +30,12 @@ import msgspec
 import trio
 
 from api.admin.hosts.places import MemberPlace, describe_survival, read_members
+from api.admin.local.add_disk import add_daemon, discard_option
+from api.admin.local.replace_member import replace_member
+from api.admin.local.voters import add_member
 from api.admin.session import operate
-from api.cli.disks.add import add_daemon, discard_option
 from api.cli.disks.remove import remove_daemon
 from api.cli.grammar import Renamed
-from api.cli.metadata.member import replace_member
-from api.cli.metadata.voters import add_member
 from api.cli.options import apis_option, directory_argument
 from api.cli.output import say
 from api.client.endpoint import directory_of

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from api.cli.doubts import has_placeholder
+from api.client.value_warnings import has_placeholder
 from api.host.first_start import checked_root_key, root_key
 from api.minio.config.variables import Variables, docker_secret
 from cluster.config import Config

@@ -9,8 +9,8 @@ from msgspec import convert
 from api.admin import session
 from api.admin.action import Admin
 from api.admin.disks.movement import why_needed
+from api.admin.local.processes import _outage
 from api.cli.disks import classes
-from api.cli.local.process import _outage
 from api.operator.schema import StatusFacts
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.commands.classes import SetClassDisks

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.declarations.reading import read_declaration
 from api.client.http import Client
+from api.declarations.file.reading import read_declaration
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetVersioning
 from tests.api.cli.served import commands

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 import trio
 
-from api.cli.declarations.writing import toml_of, with_secrets_in
 from api.client.s3 import S3Client
 from api.declarations import schema
 from api.declarations.export import export
+from api.declarations.file.writing import toml_of, with_secrets_in
 from api.declarations.site import Site
 from api.host.joining.shared_secret import shared_token
 from api.native.routes import path_of

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import trio
 from click.testing import Result
 
-from api.cli.check import command
+from api.admin.check import text as command
 from api.s3.protocol import xml
 from api.steward.rewrapping import Rewrapping
 from metaraft.protocol.check import WrongCounters

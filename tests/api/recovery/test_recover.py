@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.cli.metadata import recover as command
 from api.host.member_dirs import spread_members
+from api.recovery import recover as command
 from chunkd.store.contents import replicas
 from chunkd.store.layout import Layout, flat, prepare, read_format
 from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 import trio
 
+from api.admin.check import text as command
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
 from api.admin.check.replicas import Fault, ReplicaCheck
-from api.cli.check import command
 from api.data import layout
 from api.steward.orphans import HORIZONS
 from chunkd.protocol.chunk_format import DATA_OFFSET

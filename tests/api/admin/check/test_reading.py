@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from api.admin.check import text as command
 from api.admin.check.reading import Read, Unread
-from api.cli.check import command
 from api.cli.main import main
 from api.client.names import Name
 from chunkd.protocol.messages import Method

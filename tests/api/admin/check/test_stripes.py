@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
+from api.admin.check import text as command
 from api.admin.check.lost import apply_deletion, plan_deletion
-from api.cli.check import command
 from api.client.names import Name
 from api.data.coding import fragments
 from api.data.nodes import NodeState

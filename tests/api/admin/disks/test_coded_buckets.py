@@ -7,7 +7,7 @@ from api.admin.disks.change import plan_change
 from api.admin.disks.last_replicas import restore_if_needed
 from api.admin.disks.movement import leaving, loses_coding, why_needed
 from api.admin.disks.remove import apply_removal
-from api.cli.local import process
+from api.admin.local import processes as process
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetScheme

@@ -15,8 +15,8 @@ import click
 import msgspec
 
 from api.backup.opening import canonical, is_destination, is_remote, open_destination
+from api.backup.verified import check_named_keys, verify_backup
 from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
-from api.cli.metadata.verified import check_named_keys, verify_backup
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, say
 from api.client.endpoint import directory_of

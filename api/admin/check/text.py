@@ -14,9 +14,9 @@ from api.admin.check.mirrors import check_mirrors
 from api.admin.check.object_keys import KeysRead, read_object_keys
 from api.admin.check.reading import Read, Reading
 from api.admin.check.replicas import Fault
+from api.admin.local.counters import compare_counters
 from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
 from api.admin.session import administer, operate
-from api.cli.check.counters import compare_counters
 from api.cli.check.remote import check_remotely, wait_for_latest
 from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say
@@ -130,7 +130,7 @@ def _require_valid_options(read: str | None, endpoint: str | None, *, delete_los
 
 
 def _name_backups(config: Config, report: Report) -> None:
-    from api.cli.check.lost_advice import backups_with_lost  # slow to import, and only for Linux
+    from api.admin.local.lost_advice import backups_with_lost  # slow to import, and only for Linux
 
     for line in backups_with_lost(config, report):
         say(shown(line))

@@ -3,9 +3,9 @@
 import click
 import pytest
 
-from api.cli.declarations.reading import read_declaration
 from api.cli.options import Duration
 from api.cli.times import parse_time
+from api.declarations.file.reading import read_declaration
 from api.declarations.inventories import _to_s3
 from api.declarations.schema import InventoryRule
 from api.declarations.units import seconds_in

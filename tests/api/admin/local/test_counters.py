@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.cli.check.counters import compare_counters
+from api.admin.local.counters import compare_counters
 
 
 @pytest.mark.exhaustive

@@ -9,8 +9,6 @@ from typing import Any
 
 import click
 
-from api.cli.declarations.reading import read_declaration
-from api.cli.declarations.writing import one_line, toml_of, with_secrets_in
 from api.cli.options import config_of, plan_option, reaches_operator
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_file
@@ -18,6 +16,8 @@ from api.client.endpoint import Access
 from api.client.http import Client, decode
 from api.client.ports import find_operator
 from api.client.progress import shown
+from api.declarations.file.reading import read_declaration
+from api.declarations.file.writing import one_line, toml_of, with_secrets_in
 from api.declarations.schema import APPLY_S_MAX, SECRETS, Applied, Change, Exported
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit

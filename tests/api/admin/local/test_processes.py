@@ -8,7 +8,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from api.cli.local import process as nodes
+from api.admin.local import processes as nodes
 from api.cli.local.status import processes
 from api.cli.main import main
 from api.client.endpoint import Access, how_to_start

@@ -16,15 +16,15 @@ import click
 import msgspec
 
 from api.admin.check.consistency import check_consistency
+from api.admin.check.text import SHOWN_MAX, name_of
 from api.admin.session import administer
 from api.backup.destination import Destination, Run
 from api.backup.fill import fill_from
 from api.backup.locks import Lock
 from api.backup.opening import canonical, open_destination, remove_abandoned_scratch
+from api.backup.verified import check_named_keys, say_lost_keys
 from api.backup.verify import verify_content
-from api.cli.check.command import SHOWN_MAX, name_of
 from api.cli.metadata.full_backup import fetch_verified, name_loss, say_damage, when
-from api.cli.metadata.verified import check_named_keys, say_lost_keys
 from api.cli.output import meter, print_json, say
 from api.host.foreground import READY_S
 from api.host.run import start_detached, stop_cluster

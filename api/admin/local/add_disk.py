@@ -20,9 +20,9 @@ from api.admin.action import Admin
 from api.admin.disks.add import apply_addition, plan_addition
 from api.admin.disks.listing import listed
 from api.admin.disks.movement import rebalancing
+from api.admin.local.replace_disk import pid_file, wait_started
 from api.admin.session import administer, operate
-from api.cli.disks.change import WEIGHT
-from api.cli.disks.replace import pid_file, wait_started
+from api.cli.disks.commands import WEIGHT
 from api.cli.disks.requests import Printer, takes_printer
 from api.cli.grammar import Renamed, variant
 from api.cli.options import config_of, dir_option, plan_option

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from api.cli.check.saving import save_snapshot
+from api.admin.local.saving import save_snapshot
 from api.cli.options import config_of
 from api.cli.output import meter, print_json, reporting_errors, say
 from cluster.config import Config

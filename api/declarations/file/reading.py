@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from api.cli.doubts import has_placeholder, prefix_doubt, rights_doubt, size_doubt, suffix_doubt
 from api.cli.options import read_required, warn
 from api.client.progress import shown
+from api.client.value_warnings import has_placeholder, prefix_doubt, rights_doubt, size_doubt, suffix_doubt
 from api.declarations.schema import SECRETS, Declaration, Source, Table, parse, refuse_problems
 from cluster.errors import Refused
 from cluster.typed_files import name_of, read_secret, read_text
