@@ -14,7 +14,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.output import say
+from api.terminal import say
 from chaos.sim import (
     campaign,
     line_coverage,

@@ -19,12 +19,13 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.errors import Refused
+from cluster.host_files import OWN_FILES, is_server_folder
 from cluster.ldap import LdapConfig
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
 from cluster.oidc import JWKS_URL, OidcConfig, invalid_oidc
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
-from cluster.work_folder import HOME_LINK, OWN_FILES, RUN_NAME, home_of, is_work_folder
+from cluster.work_folder import HOME_LINK, RUN_NAME, home_of, is_work_folder
 
 FORMAT = 1
 """Version of the file's format; files of other versions are refused."""
@@ -285,6 +286,20 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         if not is_work_folder(self.base) or text.partition("/")[0] in (*OWN_FILES, "tls", RUN_NAME, self.run):
             return own
         return own if os.path.isabs(text) or os.path.isfile(own) else Path(self.base, HOME_LINK, text)
+
+    def host_file(self, name: str) -> Path:
+        """The path of a file of `HOST_FILES`. The section `identity` may put the keys and the folder `tls`
+        elsewhere."""
+        if name.startswith("tls/"):
+            return self.path(self.identity.tls) / name.removeprefix("tls/")
+        if name.startswith("credentials.json"):
+            return Path(f"{self.path(self.identity.credentials)}{name.removeprefix('credentials.json')}")
+        return self.path(self.identity.cluster_key) if name == "cluster.key" else Path(self.base, name)
+
+    @property
+    def is_server(self) -> bool:
+        """Whether this host has the layout of `trilith server`. Reads the folder `base`."""
+        return is_server_folder(self.base)
 
     @property
     def home(self) -> str:

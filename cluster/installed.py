@@ -103,7 +103,7 @@ def execute_again() -> NoReturn:
     """Execute this process's command line under the same pid, as soon as the installed program works."""
     import subprocess  # a role would keep it in memory
 
-    trial = [sys.executable, "-P", "-m", "api.cli.main", "server", "--help"]
+    trial = [sys.executable, "-P", "-m", "api", "--help"]  # every release has this role
     deadline = time.monotonic() + _INSTALL_S
     while time.monotonic() < deadline:
         with suppress(OSError, subprocess.CalledProcessError):

@@ -6,8 +6,10 @@ names standard input. All errors are OSError, and quote nothing of the content.
 
 import errno
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
+from cluster.errors import Refused
 from cluster.text import decode_text, human_bytes
 
 BYTES_MAX = 4 * 1024 * 1024
@@ -59,3 +61,11 @@ def read_secret(file: str | Path) -> str:
     if "\n" in secret or "\r" in secret:
         raise UnusableFile(file, "it has several lines, and a secret has one")
     return secret
+
+
+def read_required[T: (str, bytes)](read: Callable[[str], T], file: str, what: str) -> T:
+    """Read a file with `read_text` or `read_bytes`. Raises Refused (EmptyFile) if it has only white space."""
+    content = read(file)
+    if not content.strip():
+        raise Refused("EmptyFile", f"{name_of(file)} has no {what} in it")
+    return content

@@ -17,6 +17,7 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
+from cluster.host_files import OWN_FILES
 from cluster.linux import fcntl
 
 RUN_NAME = "run"
@@ -39,21 +40,6 @@ nodes of the folder if the supervisor is filling it again."""
 UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""
 
-MINIO_CONFIG_FILE = "minio-config.json"
-"""What `mc admin config` has set (`api.minio.config.stored`)."""
-
-RETIRED_FILE = "credentials.retired"
-"""Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""
-
-OWN_FILES = (
-    *("cluster.toml", "cluster.key", "credentials.json", "credentials.json.accepted", "metrics.token"),
-    *("recipient.secret", "shared.json", "members.json", "address.json", "restored.json", "restoring"),
-    *("joining.json", "variables.applied", "settings.applied.toml", MINIO_CONFIG_FILE, RETIRED_FILE),
-)
-"""The small files of a cluster's folder, beside those in `tls`."""
-
-COPY_FILE = "cluster.copy"
-"""Has a second copy of these files in each folder of a server."""
 
 _PREFIX = "trilith-run-"
 

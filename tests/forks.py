@@ -122,6 +122,8 @@ def _context(environment):
 def _may_fork(words, forks_servers):
     if any(words[: len(main)] == main for main in _MAIN):
         return forks_servers or _SERVING.isdisjoint(words)
+    if words[3:4] == ["api.host"] and not forks_servers:
+        return False
     return words[:3] == [sys.executable, "-P", "-m"] and words[3].partition(".")[0] in _PACKAGES
 
 

@@ -10,9 +10,10 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from api.edge.cache import fills
+from api.host import waiting_port
+from api.host.joining.autojoin import WaitingPort
 from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
 from api.host.joining.protocol import Joined, Noted, Token
-from api.host.waiting_port import WaitingPort
 from api.minio.takeover import closed_ports
 from api.operator.metrics.siblings import Siblings
 from api.s3.protocol.long_responses import LongResponses
@@ -231,7 +232,7 @@ async def test_an_invitation_stays_open():
 
 
 async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
-    monkeypatch.setattr(WaitingPort, "_response", failing_once(WaitingPort._response))
+    monkeypatch.setattr(waiting_port, "response_to", failing_once(waiting_port.response_to))
     [port] = free_ports(1)
     with logged("connection_failed"):
         async with trio.open_nursery() as nursery:
@@ -242,8 +243,8 @@ async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
 
 
 async def test_the_ports_of_a_takeover_go_on_responding(monkeypatch):
-    monkeypatch.setattr(closed_ports, "response_to", failing_once(closed_ports.response_to))
-    monkeypatch.setattr(closed_ports, "_CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(waiting_port, "response_to", failing_once(waiting_port.response_to))
+    monkeypatch.setattr(waiting_port, "_CONNECTIONS_MAX", 1)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     with bind("127.0.0.1:0", shared=False) as bound, logged("connection_failed"):
         async with trio.open_nursery() as nursery:

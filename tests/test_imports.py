@@ -55,7 +55,6 @@ api.http, api.workers < api.feed < api.events, api.operations
 api.native < api.origin < api.operator
 api.edge, api.origin, api.server < api.edge.upstream < api.edge.cache
 api.edge.cache < api.edge.public < api.edge.server
-api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
 api.operator.metrics, api.s3.protocol < api.edge.server
 api.outbound < api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
@@ -72,33 +71,37 @@ api.iam.entities < api.iam.external < api.iam.sts
 api.iam.sts < api.iam.ldap < api.iam.external_users < api.iam, api.operator.status, api.steward
 api.data < api.steward.repair < api.steward
 api.operations, api.steward.repair < api.steward.rewrites < api.steward
-api.native, api.outbound, api.s3.auth, api.s3.formats < api.client
-api.client, api.events, api.s3.formats < api.replication < api.steward, api
-api.client, api.iam, api.operator, api.server < api.console
 api.native < api.console.zips < api.console
 api.console, api.s3 < api
 api.operator.metrics < api.extras < api
-api.iam, api.minio.config, api.operator.metrics < api.minio.admin < api
-api.operator.status < api.alerts < api, api.cli
-api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
-api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
-api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
 api.operations.permissions < api.operations.jobs < api.native, api.steward
 api.operations.jobs < api.operator.status
 api.operations.jobs < api.operations.inventory < api.native, api.s3.protocol, api.steward
-api.cli.local < api.cli.settings, api.cli.minio_server
-api.iam, api.operator, api.replication, api.s3.settings < api.declarations < api, api.cli.declarations
-api.cli < api.cli.declarations < api.cli.local
-api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts < api.cli
 api.admin.disks, api.operator < api.operator.maintenance < api
-api.admin.check < api.backup, api.recovery < api.cli
-api.cli < api.cli.check < api.cli.disks < api.cli.hosts
-api.cli.local < api.cli.metadata, api.cli.disks
-api.cli.check, api.cli.minio_server < api.cli.metadata < api.cli.hosts
-api.minio.server.ranges, api.minio.config < api.cli.importing, api.cli.minio_server
-api.minio.admin, api.s3.minio < api.cli.importing
-api.cli.users < api.cli.events, api.cli.importing
-api.s3.settings < api.cli.importing < api.cli.minio_server
+api.native, api.outbound, api.s3.auth, api.s3.formats < api.client
+api.client, api.events, api.s3.formats < api.replication < api.steward, api
+api.client, api.iam, api.operator, api.server < api.console
+api.operator.status < api.alerts < api
+api.iam, api.operator, api.replication, api.s3.settings < api.declarations < api
+api.steward < api.admin < api.admin.check < api.admin.disks < api.admin.hosts
+api.iam, api.minio.config, api.operator.metrics < api.minio.admin < api < api.testing
+api.client < api.terminal < api.admin.session, api.backup, api.declarations.file
+api.admin < api.admin.session
+api.admin.check < api.backup
+api.declarations < api.declarations.file
+api.admin.session, api.operator < api.host
+api.backup, api.host < api.recovery
+api.admin.hosts, api.recovery < api.admin.local < api.host.joining
+api.client, api.events.notifications, api.operator, api.s3.settings < api.importing < api.minio.users
+api.minio.admin, api.minio.users, api.s3.minio < api.minio.drives
+api.host, api.minio.config < api.minio.server
+api.minio.drives, api.minio.server < api.minio.takeover < api.minio.server.run
+api.alerts, api.declarations.file, api.host.joining, api.minio, api.minio.server.run < api.cli.shell < api.cli
+api.cli < api.cli.bucket_snapshots < api.cli.objects, api.cli.jobs
+api.cli < api.cli.check, api.cli.declarations, api.cli.importing, api.cli.monitoring, api.cli.users
+api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
+api.cli.local < api.cli.disks, api.cli.hosts, api.cli.metadata, api.cli.minio_server, api.cli.settings
+api.cli.users < api.cli.events
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
@@ -113,6 +116,33 @@ chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < 
 refused, so there is no cycle. A subfolder that is not named here belongs to the layer of its parent."""
 
 PYSYNCOBJ = ("metaraft.raft", "chaos.sim")
+
+ON_A_HOST = (
+    COMMAND_LINE,
+    "api.admin.local",
+    "api.admin.session",
+    "api.backup",
+    "api.host",
+    "api.recovery",
+    "api.testing",
+)
+"""These work on the folders of members and disks, and so may import all of `metaraft` and `chunkd`."""
+
+USING_CLICK = (COMMAND_LINE, "api.client", "api.terminal", "chaos")
+
+COMMAND_AS_PROGRAM = re.compile(
+    r'"api\.cli\b[\w.:]*"|"-m",\s*"trilith"|(?<!shlex.join\()\[\s*("trilith"|program\(\)|.*with_name\("trilith"\))'
+)
+"""The ways in which source can start the command as a subprocess."""
+
+RELEASED_PROGRAMS = (
+    "api.backup",
+    "api.backup.requested",
+    "api.cli.check.counters",
+    "api.cli.declarations",
+    "api.cli.main",
+)
+"""Running processes of earlier releases start these modules with `python -m`, beside the roles."""
 
 DIALECTS = ("api.native", "api.s3")
 """They never import each other: what both need belongs to the operations."""
@@ -207,9 +237,9 @@ def violation(importer: str, module: str) -> str | None:
         return "data from a network or a disk is never unpickled"
     if top == "pysyncobj" and not within(importer, PYSYNCOBJ):
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
-    if top in ("click", "rich") and within(importer, ("cluster", "metaraft", "chunkd", "api.admin")):
+    if top in ("click", "rich") and not within(importer, USING_CLICK):
         return "commands belong to the command line"
-    if within(importer, (COMMAND_LINE, "api.backup", "api.recovery")) and top in ("metaraft", "chunkd"):
+    if within(importer, ON_A_HOST) and top in ("metaraft", "chunkd"):
         return None
     if top in TOPS and not within(module, TOPS[package]):
         return f"of our packages, {package} may import only {', '.join(TOPS[package])}"
@@ -249,6 +279,8 @@ def violations(root: Path) -> list[str]:
             for line, module in imported(root, path):
                 if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
+            if not within(importer, (COMMAND_LINE, "chaos")) and COMMAND_AS_PROGRAM.search(path.read_text("utf-8")):
+                found.append(f"{importer} runs the command; call a function, or add a task to api.workers.tasks")
     return found
 
 
@@ -265,6 +297,18 @@ def cycle(root: Path) -> list[str]:
 
 def test_all_imports_follow_the_rules() -> None:
     assert violations(ROOT) == []
+
+
+def test_each_module_that_the_product_starts_is_a_program() -> None:
+    sources = (path.read_text("utf-8") for top in TOPS if top != "tests" for path in (ROOT / top).rglob("*.py"))
+    started = {
+        module for source in sources for module in re.findall(r'"-m", "((?:api|chunkd|metaraft)[\w.]*)"', source)
+    }
+    assert "api.host" in started
+    for module in (*started, *RELEASED_PROGRAMS):
+        path = ROOT.joinpath(*module.split("."))
+        file = path / "__main__.py" if path.is_dir() else path.with_suffix(".py")
+        assert 'if __name__ == "__main__":' in file.read_text("utf-8"), module
 
 
 def test_the_layers_have_no_cycle() -> None:
@@ -311,6 +355,12 @@ def test_all_packages_are_checked() -> None:
         ("api/admin/disks/add.py", "from metaraft.check.references import compare"),
         ("api/admin/disks/add.py", "from chunkd.prepare import prepare_replacement"),
         ("api/app.py", "from api.cli import main"),
+        ("api/host/run.py", "from api.cli import main"),
+        ("api/importing/run.py", "import click"),
+        ("api/steward/new_members.py", 'line = [sys.executable, "-P", "-m", "api.cli.main", "member"]'),
+        ("api/host/run.py", 'line = [sys.executable, "-m", "trilith", "up"]'),
+        ("api/host/run.py", 'subprocess.run([program(), "up"])'),
+        ("cluster/installed.py", 'subprocess.run(["trilith", "--help"])'),
         ("api/cli/main.py", "import chaos.bench.throughput"),
         ("cluster/config.py", "from metaraft.protocol.model import Bucket"),
         ("metaraft/server/member.py", "from chunkd.protocol import chunk_format"),

@@ -69,3 +69,22 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Raises Refused if there is a risk that is not accepted."""
         if self.risk is not None and not accepted:
             raise Refused(self.risk.refusal_code, f"{self.risk.reason}. {self.risk.advice}")
+
+
+class Observer:
+    """Learns what an action does while the action runs. This base class ignores everything, and confirms everything."""
+
+    def line(self, text: str) -> None:
+        """A line of the result."""
+
+    def note(self, text: str) -> None:
+        """A message about the progress, or advice."""
+
+    def warn(self, plan: Plan) -> None:
+        """A plan with its warnings and its risk, before it is applied."""
+
+    def confirm(self) -> None:
+        """The action has described a change that cannot be undone. Raise Refused to prevent that change."""
+
+
+UNOBSERVED = Observer()

@@ -1,4 +1,4 @@
-"""Runs `trilith check` for a request, as `RequestedWork`."""
+"""Runs a check for a request of the operator API, in a process of its own (`RequestedWork`)."""
 
 import sys
 
@@ -40,9 +40,8 @@ def latest_check(config: Config) -> LatestCheck:
 
 
 def _command(config: Config, request: CheckRequest) -> list[str]:
-    line = [sys.executable, "-P", "-X", "utf8", "-m", "api.cli.main", "check", config.base]
-    line += [] if request.read is None else [f"--read={request.read}"]
-    return line + ["--repair"] * request.repair + ["--json"] * (request.format == "json")
+    words = config.base, msgspec.json.encode(request).decode()
+    return [sys.executable, "-P", "-X", "utf8", "-m", "api.admin.local.check", *words]
 
 
 def _outcome(request: CheckRequest, ended: Ended) -> CheckOutcome:

@@ -6,8 +6,8 @@ from contextlib import AbstractAsyncContextManager
 import trio
 
 from api.admin.action import Admin, connected
-from api.cli.output import meter
 from api.data.nodes import Nodes
+from api.terminal import meter
 from cluster import log
 from cluster.config import Config
 from cluster.errors import TrilithError

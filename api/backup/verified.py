@@ -1,18 +1,22 @@
-"""Verifies a backup file, and describes its contents for `trilith backup verify` and `restore`."""
+"""Verifies the metadata of a backup, describes its contents, and names what a restore would lose."""
 
 from contextlib import nullcontext
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 
-from api.cli.output import meter, say
+from api.backup.destination import Destination, Loss, Run
+from api.backup.verify import Verdict
 from api.client.progress import Meter, shown
 from api.data.space import host_of_disk
 from api.kms.material import opens, sealed_with
+from api.terminal import meter, say
 from cluster.errors import Corrupt, Refused
-from cluster.identity import read_cluster_keys
+from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.restored import OldDisk
 from cluster.sealing import Sealer
+from cluster.text import plural
 from metaraft.backup.backup_file import Manifest, read_manifest, verify
 from metaraft.protocol.iam.model import AccessKey
 
@@ -48,7 +52,8 @@ class Verified(msgspec.Struct):
 
 
 def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None = None) -> Verified:
-    """Verify every byte and every row of a file. Raises as `metaraft.backup.backup_file.verify`."""
+    """Verify every byte and every row of a file. Raises Corrupt if the file is damaged, and Refused if it is no
+    backup that this release can read."""
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
     with meter() if bar is None else nullcontext(bar) as progress:
         progress.start(f"verifying {file.name}", read_manifest(file).size)
@@ -100,3 +105,31 @@ def _opens(sealer: Sealer, key: AccessKey) -> bool:
     except Corrupt:
         return False
     return True
+
+
+def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | None, Verified]:
+    """Fetch and verify the backup file of a run. Also returns a file with the cluster keys for that run, if any."""
+    file, key_file = destination.scratch / "metadata", None
+    destination.fetch_metadata(run, file)
+    if (keys := destination.keys_of(run)) is not None:
+        write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
+    return file, key_file, verify_backup(file, key_file, destination.progress)
+
+
+def say_damage(verdict: Verdict) -> None:
+    for line in verdict.damaged:
+        say(f"damaged: {shown(line)}")
+
+
+def name_loss(loss: Loss) -> str:
+    """Print the lost objects, and return a summary."""
+    for one in loss.named:
+        which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
+        say(shown(f"lost: {one.bucket}/{one.key} {which}"))
+    if more := loss.objects - len(loss.named):
+        say(f"lost: {more} more")
+    return f"the backup lacks {plural(loss.chunks, 'chunk')} of {plural(loss.objects, 'object')}"
+
+
+def when(run: Run) -> str:
+    return datetime.fromtimestamp(run.metadata.state_time_ms / 1000, UTC).isoformat(timespec="seconds")

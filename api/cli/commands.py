@@ -26,23 +26,23 @@ def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}
 
 _HOST = {
     "list": ".hosts.listing:show",
-    "add": "api.host.joining.invite:invite",
-    "replace": ".hosts.replace:replace",
+    "add": ".hosts.invite:invite",
+    "replace": ".hosts.invite:replace",
     "remove": ".hosts.remove:remove",
 }
 _DISK = {
     "list": ".disks.listing:show",
-    "add": "api.admin.local.add_disk:add_disk",
-    "set": "api.cli.disks.commands:change",
-    "remove": ".disks.remove:remove",
-    "drain": "api.cli.disks.commands:drain",
-    "replace": "api.admin.local.replace_disk:replace",
+    "add": ".disks.add:add_disk",
+    "set": "api.cli.disks.change:change",
+    "remove": ".disks.change:remove",
+    "drain": "api.cli.disks.change:drain",
+    "replace": ".disks.add:replace",
 }
 _PROCESS = {
-    "restart": "api.admin.local.processes:restart",
-    "stop": "api.admin.local.processes:stop",
-    "start": "api.admin.local.processes:start",
-    "cert": "api.admin.local.processes:cert",
+    "restart": ".local.process:restart",
+    "stop": ".local.process:stop",
+    "start": ".local.process:start",
+    "cert": ".local.process:cert",
 }
 _BUCKET = {
     "list": ".objects.buckets:list_buckets",
@@ -121,8 +121,8 @@ _backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
 SECTIONS: dict[str, dict[str, Entry]] = {
     "Start here": {
-        "up": Lazy("api.host.run:up", "Run a cluster on this host; the first start creates it."),
-        "server": Lazy("api.minio.server.run:server", "Run a cluster with the arguments and variables of MinIO."),
+        "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
+        "server": Lazy(".minio_server.command:server", "Run a cluster with the arguments and variables of MinIO."),
         "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
         "bucket": _group(_BUCKET_HELP, _BUCKET),
         "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
@@ -132,7 +132,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "share": Lazy(".users.share:share", "Print a link to an object that works without a key."),
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
         "backup": _backup,
-        "down": Lazy("api.host.run:down", "Stop the cluster on this host."),
+        "down": Lazy(".local.up:down", "Stop the cluster on this host."),
     },
     "Objects": {
         "put": Lazy(".objects.objects:put", "Upload a file, a folder or standard input."),
@@ -169,25 +169,23 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
     },
     "Hosts and disks": {
-        "init": Lazy("api.host.run:init", "Create a cluster without starting it."),
-        "service": Lazy("api.host.run:service", "Print a systemd unit that starts the cluster at boot."),
+        "init": Lazy(".local.up:init", "Create a cluster without starting it."),
+        "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
         "host": _group(_HOST_HELP, _HOST),
-        "join": Lazy("api.host.joining.join:join", "Join a cluster, with the token from `trilith host add`."),
-        "autojoin": Lazy(
-            "api.host.joining.autojoin:host", "Run one of several hosts that form a cluster by themselves."
-        ),
+        "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
+        "autojoin": Lazy(".hosts.join:autojoin", "Run one of several hosts that form a cluster by themselves."),
         "disk": _group(_DISK_HELP, _DISK),
         "edge": _group(_EDGE_HELP, _EDGE),
         "class": Lazy(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
     },
     "Maintenance": {
-        "recover": Lazy("api.recovery.recover:recover", "Make a working cluster from what is left of a lost one."),
+        "recover": Lazy(".metadata.recover:recover", "Make a working cluster from what is left of a lost one."),
         "resume": Lazy(".metadata.resume:resume", "Start the work that is paused after a restore."),
         "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
-        "check": Lazy("api.admin.check.text:check", "Verify that the disks have all objects, and repair them."),
-        "apply": Lazy("api.declarations.file.applying:apply", "Set up buckets, users, keys and targets from a file."),
-        "export": Lazy("api.declarations.file.applying:export", "Print such a file for this cluster."),
+        "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
+        "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
+        "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
         "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
         "alert": Lazy(".monitoring.alerts:alert", "Try the webhook that gets the problems of the cluster."),
         "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),
@@ -200,7 +198,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "process": _group(
             "Restart, stop and start single processes of this host.\n\n`trilith status` shows their names.", _PROCESS
         ),
-        "member": Lazy("api.admin.local.replace_member:member", "Manage the processes that keep the metadata."),
+        "member": Lazy(".metadata.member:member", "Manage the processes that keep the metadata."),
     },
     "Tools": {
         "completion": Lazy(".shell.completion:completion", "Print the script for completion in a shell."),
@@ -219,7 +217,7 @@ PREDECESSORS: dict[str, Entry] = {
     "versioning": Lazy(".objects.buckets:versioning"),
     "node": _group(
         "The former name of `trilith disk`, `trilith process` and `trilith host add`.",
-        _DISK | _PROCESS | {"add": "api.admin.local.add_disk:add", "invite": "api.host.joining.invite:invite"},
+        _DISK | _PROCESS | {"add": ".disks.add:add", "invite": ".hosts.invite:invite"},
     ),
     "snapshot": _backup,
     "notify": Lazy(".events.notify:notify"),

@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,16 +13,11 @@ from api.client.endpoint import existing_directory, find
 from api.client.http import Client
 from api.client.names import Name, parse, with_key, without_scheme
 from api.client.ports import find_operator
-from api.client.value_warnings import prefix_doubt, size_doubt
+from api.client.value_warnings import prefix_warning, size_warning
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Refused
-from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.hosts import refuse_copy
 from cluster.text import parse_seconds, parse_size
-from cluster.typed_files import name_of, read_bytes
-
-if TYPE_CHECKING:
-    from cluster.local.create import Shape
+from cluster.typed_files import read_bytes, read_required
 
 
 def dir_option[F: Callable[..., Any]](
@@ -85,11 +80,11 @@ def config_of(directory: str | None) -> Config:
     return config
 
 
-def warn(doubt: str) -> None:
+def warn(warning: str) -> None:
     """Print a result of `api.client.value_warnings`, except while a shell completes the command line."""
     context = click.get_current_context(silent=True)
-    if doubt and not (context and context.resilient_parsing):
-        click.echo(f"warning: {doubt}", err=True)
+    if warning and not (context and context.resilient_parsing):
+        click.echo(f"warning: {warning}", err=True)
 
 
 class Size(click.ParamType[int]):
@@ -102,7 +97,7 @@ class Size(click.ParamType[int]):
         size = parse_size(str(value))
         if size is None:
             self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
-        warn(size_doubt(str(value)))
+        warn(size_warning(str(value)))
         return size
 
 
@@ -145,7 +140,7 @@ class Prefix(Text):
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Check the value."""
-        warn(prefix_doubt(prefix := super().convert(value, param, ctx)))
+        warn(prefix_warning(prefix := super().convert(value, param, ctx)))
         return prefix
 
 
@@ -218,71 +213,6 @@ def client_of(directory: str | None, endpoint: str | None) -> Client:
     return Client(find(directory, endpoint))
 
 
-copies_option = click.option(
-    "--copies",
-    type=click.IntRange(1, 5),
-    help="Replicas of each object in a new cluster (default 3, or as many as it has disks).",
-)
-apis_option = click.option(
-    "--apis",
-    type=click.IntRange(1, HOST_APIS_MAX),
-    help="API processes of this host, sharing the ports (default: one for two cores; `server` follows the load).",
-)
-
-
-def shape_options[**P, R](
-    chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
-) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
-    option. `has_own_listen` is for a command in which --listen is more than the former name of --s3-listen."""
-    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
-    options = (
-        click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
-        click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
-        apis_option,
-        click.option(
-            "--transport",
-            type=click.Choice(["unix", "tcp"]),
-            help="Between processes: Unix sockets (default), or loopback TCP with mutual TLS.",
-        ),
-        click.option(
-            "--port", type=click.IntRange(0, 65535), help="S3 and native objects (default 9000; 0: any free one)."
-        ),
-        click.option(
-            "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
-        ),
-        click.option(
-            "--s3-listen",
-            "listen",
-            metavar="ADDRESS",
-            help="Address of the object port (default 127.0.0.1).",
-            **renamed,
-        ),
-        click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
-        click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
-    )
-    return lambda function: with_options(function, options)
-
-
-def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
-    """The shape given by the options, for this machine."""
-    from cluster.local.api_processes import default_apis  # imported late: most commands do not need these
-    from cluster.local.create import Shape
-
-    values = {"apis": default_apis()} | defaults | {name: value for name, value in given.items() if value is not None}
-    if "members" in values:
-        values["members"] = int(values["members"])
-    return Shape(**values)
-
-
-def read_required[T: (str, bytes)](read: Callable[[str], T], file: str, what: str) -> T:
-    """Read a file with a function of `cluster.typed_files`. Raises Refused (EmptyFile), OSError."""
-    content = read(file)
-    if not content.strip():
-        raise Refused("EmptyFile", f"{name_of(file)} has no {what} in it")
-    return content
-
-
 def read_document(file: str, what: str) -> bytes:
-    """Read JSON or XML from a file, or from standard input (-). Raises as `read_required`."""
+    """Read JSON or XML from a file, or from standard input (-). Raises Refused (EmptyFile), OSError."""
     return read_required(read_bytes, file, what)

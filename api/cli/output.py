@@ -1,113 +1,19 @@
-"""Output of the commands: text or JSON on standard output, messages and progress on standard error.
-
-Text and JSON have unprintable characters escaped. A progress bar appears only on a terminal. An error ends the
-command with a code of `CommandExit` and a one-line message, with `--json` also as JSON.
-"""
+"""Output of the commands: text or JSON on standard output, and messages on standard error (`api.terminal`)."""
 
 import contextlib
-import errno
-import os
-import stat
 import sys
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 import click
-import msgspec
 
-from api.client.progress import Meter, shown
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from api.client.progress import shown
+from api.terminal import exit_code, meter, print_json, say
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes, plural, printable_json
+from cluster.text import human_bytes, plural
 from cluster.volumes import Capacity
 
-
-@contextlib.contextmanager
-def unwrap_interrupt() -> Iterator[None]:
-    """Unwraps KeyboardInterrupt and click.Abort from exception groups, in which a trio nursery wraps them."""
-    try:
-        yield
-    except BaseExceptionGroup as group:
-        for kind in (KeyboardInterrupt, click.Abort):
-            if group.split(kind)[1] is None:
-                raise kind from None
-        raise
-
-
-def exit_code(error: TrilithError | OSError) -> CommandExit:
-    """The exit code for an error."""
-    if isinstance(error, OSError):
-        return CommandExit.NOT_FOUND if isinstance(error, FileNotFoundError) else CommandExit.REFUSED
-    status = (error.detail or {}).get("status", "")
-    match error:
-        case OutcomeUnknown():
-            return CommandExit.UNKNOWN
-        case Unavailable():
-            return CommandExit.UNAVAILABLE
-        case Corrupt():
-            return CommandExit.CORRUPT
-        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):  # 403, although the key has the right
-            return CommandExit.REFUSED
-        case _ if status in ("401", "403") or error.code == "NoKeys":
-            return CommandExit.UNAUTHORISED
-        case _ if status == "404" or error.code == "NoSuchFile":
-            return CommandExit.NOT_FOUND
-        case _:
-            return CommandExit.REFUSED
-
-
-@contextlib.contextmanager
-def reporting_errors() -> Iterator[None]:
-    """Turn the errors of a command into a message and an exit code."""
-    try:
-        try:
-            with unwrap_interrupt():
-                yield
-        except BrokenPipeError:
-            raise
-        except (TrilithError, OSError) as error:
-            if sys.platform == "win32" and _is_closed_pipe(error):
-                raise BrokenPipeError from error
-            context = click.get_current_context(silent=True)
-            print_error(error, as_json=context is not None and context.meta.get("as_json", False))
-            sys.exit(exit_code(error))
-    except BrokenPipeError:  # the reader has exited; redirect the output, so that the flush at exit cannot fail
-        with open(os.devnull, "wb") as nowhere:
-            os.dup2(nowhere.fileno(), 1)
-        sys.exit(CommandExit.BROKEN_PIPE)
-    except KeyboardInterrupt:
-        sys.exit(CommandExit.INTERRUPTED)
-
-
-def _is_closed_pipe(error: Exception) -> bool:
-    """Windows reports a write to a closed pipe as EINVAL."""
-    is_invalid = isinstance(error, OSError) and error.errno == errno.EINVAL and error.filename is None
-    return is_invalid and stat.S_ISFIFO(os.fstat(1).st_mode)
-
-
-_WAYS_OUT = {
-    "CursorExpired": "`--since start` begins with the oldest change that the feed has",
-    "FeedOff": "`trilith bucket set NAME --feed` switches it on",
-    "KeyInUse": "`trilith rm` deletes an object, and with `--version-id` a version that `trilith ls --versions` shows",
-    "NoSuchBucket": "`trilith ls` lists your buckets, and `trilith bucket add NAME` makes one",
-    "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
-}
-"""Advice for errors of the server, by code. It is added here, because the server does not know the commands."""
-
-
-def print_error(error: TrilithError | OSError, *, as_json: bool = False) -> None:
-    """Print an error as a line on standard error, and with `as_json` also as JSON on standard output."""
-    if isinstance(error, OSError):
-        if as_json:
-            print_json({"error": {"kind": "refused", "code": type(error).__name__, "message": str(error)}})
-        say(f"trilith: {shown(str(error))}")
-        return
-    request_id = (error.detail or {}).get("request_id")
-    if as_json:
-        facts = {"kind": error.kind, "code": error.code, "message": error.message, "request_id": request_id}
-        print_json({"error": facts})
-    way_out = f"; {_WAYS_OUT[error.code]}" if error.code in _WAYS_OUT else ""
-    say(f"trilith: {error.code}: {shown(error.message)}{way_out}{f' (request {request_id})' if request_id else ''}")
+__all__ = ["Skipped", "confirm", "describe_space", "meter", "print_json", "say", "table"]
 
 
 _ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
@@ -146,34 +52,6 @@ class Skipped:
             sys.exit(CommandExit.INCOMPLETE)
 
 
-def print_json(value: Any) -> None:
-    """Print a JSON document, in UTF-8 whatever the terminal's encoding. Bytes of a file name that are not UTF-8 are
-    written as `\\xff`."""
-    try:
-        document = msgspec.json.encode(value)
-    except UnicodeEncodeError:
-        document = msgspec.json.encode(_as_utf8(msgspec.to_builtins(value)))
-    click.echo(printable_json(msgspec.json.format(document)))
-
-
-def _as_utf8(value: Any) -> Any:
-    match value:
-        case str():
-            return value.encode(errors=sys.getfilesystemencodeerrors()).decode(errors="backslashreplace")
-        case dict():
-            return {_as_utf8(name): _as_utf8(each) for name, each in value.items()}
-        case list() | tuple():
-            return [_as_utf8(each) for each in value]
-        case _:
-            return value
-
-
-def say(text: str) -> None:
-    """Print a message to standard error, which may be closed."""
-    with contextlib.suppress(OSError):
-        click.echo(text, err=True)
-
-
 def confirm(otherwise: str = "nothing was changed") -> None:
     """Ask the user to confirm what was printed.
 
@@ -184,25 +62,6 @@ def confirm(otherwise: str = "nothing was changed") -> None:
         if click.confirm("Continue?", err=True):
             return
     raise Refused("NotConfirmed", otherwise)
-
-
-@contextlib.contextmanager
-def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
-    """A progress bar on standard error, if that is a terminal. Without `in_bytes` it shows a plain number."""
-    if quiet or sys.stderr is None or not sys.stderr.isatty():
-        yield Meter(None)
-        return
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
-
-    sizes = (DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
-    figures = sizes if in_bytes else (TextColumn("{task.completed:,.0f}"),)
-    columns = (TextColumn("{task.description}", markup=False), BarColumn(), *figures)
-    # Not redirected: rich would print standard output on the terminal of standard error.
-    with Progress(
-        *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
-    ) as progress:
-        yield Meter(progress)
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:

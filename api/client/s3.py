@@ -12,7 +12,7 @@ import time
 from collections.abc import Mapping
 from email.message import Message
 from typing import Any, override
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlencode
 
 from api.client.endpoint import Access
 from api.client.http import Client, Response
@@ -161,3 +161,10 @@ def _kind(method: str, status: int, code: str) -> type[TrilithError]:
     if status in (503, 507) and code != "OutcomeUnknown":
         return Unavailable
     return Unavailable if method in ("GET", "HEAD") else OutcomeUnknown
+
+
+def call_iam(client: S3Client, action: str, **parameters: str) -> xml.Node:
+    """Call an action of the IAM API, and return the whole response."""
+    body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
+    answer = client.send("POST", "/", body, {}, {"content-type": "application/x-www-form-urlencoded"}).body()
+    return xml.parse(answer, root_of(answer))

@@ -1,94 +1,67 @@
-"""What a new cluster or host is given at its first start: its disks, its root key, and its address for clients."""
+"""Creates the cluster of a new host, with its root key, and says how clients reach that host."""
 
 import os
 import re
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import click
-
-from api.cli.options import with_options
-from api.client.endpoint import require_endpoint
+from api.host.spec import HostSpec
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.identity import ACCESS_KEY, Credentials
+from cluster.local.api_processes import note_automatic
+from cluster.local.create import create
 from cluster.local.endpoints import read_endpoints
-from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, PublicAccess, has_authority, key_pin, names_of
-from cluster.local.takeover import cluster_folder
-from cluster.ports import all_addresses, join_listen, listens_on_all_addresses, parse_listen
+from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, has_authority, key_pin, names_of
+from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.takeover import (
+    refuse_minio_data,
+)
+from cluster.ports import (
+    all_addresses,
+    is_loopback,
+    join_listen,
+    listens_on_all_addresses,
+    parse_listen,
+)
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
 
-_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # those four divide the parts of an Authorization header
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # these four signs divide the parts of an Authorization header
 
 
-def absolute_folders(_context: click.Context, _option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
-    """The callback of an option that names folders."""
-    return tuple(dict.fromkeys(map(os.path.abspath, folders)))
+def create_cluster(spec: HostSpec) -> Config:
+    """Create a cluster without starting it. Raises Refused if the folder has data, or if another process uses it."""
+    refuse_minio_data([spec.folder, *spec.disks])
+    with locked(spec.folder / RUN_NAME):
+        refuse_unfinished_recovery(spec.folder)
+        return create_locked(spec)
 
 
-def member_folders(context: click.Context, option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
-    """The callback of --member-dir. MinIO would take a member beside its own files for a bucket."""
-    return absolute_folders(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
+def create_locked(spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any) -> Config:
+    """Create a cluster in folders that the caller has locked. `key` replaces the root key of the spec.
+    `cluster.local.create.create` explains the other arguments and the refusals."""
+    shape = replace(spec.shape(), root_key=key or root_key(spec.root_key_file))
+    made = create(spec.folder, shape, forks=forks, **fields)
+    if not spec.is_server or len(spec.folders) > 1:
+        note_automatic(made, None if spec.apis else shape.apis)
+    return made
 
 
-disk_option = click.option(
-    "--disk",
-    "disks",
-    multiple=True,
-    metavar="FOLDER",
-    callback=absolute_folders,
-    help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
-)
-member_dir_option = click.option(
-    "--member-dir",
-    multiple=True,
-    metavar="FOLDER",
-    callback=member_folders,
-    help="A folder for metadata members; once for each drive (default: DIRECTORY).",
-)
-root_key_option = click.option(
-    "--root-key-file",
-    envvar="TRILITH_ROOT_KEY_FILE",
-    type=_FILE,
-    help=f"JSON with the root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: random).",
-)
-
-
-def public_options[F: Callable[..., Any]](function: F) -> F:
-    """The options that `take_public_access` reads."""
-    options = (
-        click.option("--public-url", metavar="URL", help="Serve other machines over TLS: https://NAME:9000."),
-        click.option("--tls-cert", type=_FILE, help="The certificate for clients (default: the cluster issues one)."),
-        click.option("--tls-key", type=_FILE, help="The private key of that certificate."),
-        click.option("--tls-name", multiple=True, metavar="NAME", help="A further name for an issued certificate."),
-    )
-    return with_options(function, options)
-
-
-def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
-    """Remove the values of `public_options` from the given ones. Raises UsageError, Refused (BadEndpoint)."""
-    url, certificate, key = (given.pop(name, None) for name in ("public_url", "tls_cert", "tls_key"))
-    names = tuple(given.pop("tls_name", ()))
-    if url is None:
-        if certificate or key or names:
-            raise click.UsageError("--tls-cert, --tls-key and --tls-name need --public-url")
-        return None
-    if not url.startswith("https://"):
-        raise click.UsageError("--public-url is like https://s3.example.com:9000")
-    if (certificate is None) != (key is None) or (certificate and names):
-        raise click.UsageError("give both --tls-cert and --tls-key, or neither and any number of --tls-name")
-    return PublicAccess(require_endpoint(url), names, certificate, key)
+def means_address(host: str) -> bool:
+    """Whether a name or an address is one by which other hosts can reach this host."""
+    return host not in ("0.0.0.0", "::") and not is_loopback(host)  # noqa: S104 - compared only
 
 
 def root_key(file: Path | None) -> Credentials | None:
-    """The root key in the file or in the environment, if any. Raises Refused (NoKeys), which quotes no part of it."""
+    """The root key in the file or in the environment, if any. Raises Refused (NoKeys) if that key is not valid."""
     values = [os.environ.get(name, "") for name in ROOT_VARIABLES]
     if file is not None:
         try:
@@ -103,7 +76,7 @@ def root_key(file: Path | None) -> Credentials | None:
 
 
 def checked_root_key(found: Credentials, source: str) -> Credentials:
-    """Return the key if root may have it. Raises Refused (NoKeys), which quotes no part of it."""
+    """Return the key if it is valid for root. Otherwise raise Refused (NoKeys), whose message does not quote it."""
     secret = found.secret_key
     is_usable = secret.isprintable() and secret == secret.strip() and 8 <= len(secret.encode()) <= 1024
     if not _ACCESS_KEY.fullmatch(found.access_key) or not is_usable:
@@ -114,12 +87,11 @@ def checked_root_key(found: Credentials, source: str) -> Credentials:
         )
     if ACCESS_KEY.fullmatch(found.account_id):
         return found
-    return Credentials(found.access_key, secret, "root")  # the id of an account stands in ACLs and in headers
+    return Credentials(found.access_key, secret, "root")  # ACLs and headers could not carry this name as an id
 
 
 def public_endpoint(config: Config, host: str) -> str:
-    """The URL at which clients reach the host with this address; empty if it serves no other machines by
-    `s3.public_listen`."""
+    """The HTTPS URL of the host with this address. It is empty unless `s3.public_listen` is set."""
     if not config.api or not config.s3.public_listen:
         return ""
     return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
@@ -139,7 +111,7 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
 def plain_port_warning(config: Config) -> str:
     """What to say when HTTPS is turned on while `trilith server` has the object port open without it; otherwise empty.
     `config` is the configuration before that change."""
-    if config.s3.like_minio and not config.s3.public_listen:
+    if config.is_server and not config.s3.public_listen:
         for api in config.api:
             if not api.tls_cert and listens_on_all_addresses(parse_listen(api.object_listen)[1]):
                 return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"

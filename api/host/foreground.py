@@ -15,12 +15,12 @@ from typing import Any, Literal
 import trio
 from msgspec.structs import replace
 
-from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client, decode
 from api.host import readiness
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.monitor import LOOK_S, Care
+from api.terminal import say
 from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
@@ -280,10 +280,10 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
         objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
         home, outer = Path(config.home), outer_folder(Path(config.home))
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
-        say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.s3.like_minio))
+        say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server))
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
-    if config.s3.like_minio and config.api and (found is None or found.serves):
+    if config.is_server and config.api and (found is None or found.serves):
         # Scripts wait for the words of MinIO, which has written them to either stream.
         say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
         with contextlib.suppress(OSError):

@@ -9,10 +9,10 @@ import time
 import trio
 
 from api.admin.session import operate
-from api.cli.output import say
 from api.data.nodes import Nodes
 from api.data.worker_reports import ClusterWorkers, read_workers
 from api.host_sync.turns import ROUND_S, STALLED_S
+from api.terminal import say
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown
 from cluster.local.hints import status

@@ -7,12 +7,12 @@ import msgspec
 import trio
 
 from api.admin.session import operate
-from api.cli.output import say
 from api.data.nodes import Nodes
 from api.host.restarts import Restarts
 from api.host_sync.items import read_item, write_items
 from api.host_sync.registration import SyncState, own_gate, read_sync_state, register_keys, require_authority
 from api.host_sync.sharing import apply_shared, defer, late_hosts, opened, own_recipient, share
+from api.terminal import say
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import make_node_certificate, speaks_tcp

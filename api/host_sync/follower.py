@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
-from api.host_sync.items import AUTHORITY, MINIO_CONFIG, files_of, read_item
+from api.host_sync.items import files_of, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import apply_shared, deferred_changes, opened, own_recipient, share
 from api.host_sync.survey import SERVERS, survey
@@ -17,6 +17,7 @@ from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
+from cluster.host_files import AUTHORITY, MINIO_CONFIG
 from cluster.identity import NodeIdentity, file_version, has_authority
 from cluster.idle import idle_since
 from cluster.local.key_files import apis_with_other_keys

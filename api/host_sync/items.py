@@ -1,7 +1,7 @@
 """The items that hosts share, and where a host keeps each. Blocking.
 
-An item is a group of files, or one setting. Its content is the contents of the files, or the setting's value as JSON.
-Processes read the files, as they do on a single machine.
+An item is a group of `HOST_FILES`, or one setting. Its content is the contents of the files, or the setting's value as
+JSON. Processes read the files, as they do on a single machine.
 """
 
 from collections.abc import Mapping
@@ -14,23 +14,17 @@ from api.host_sync.restarts import note_change
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
+from cluster.host_files import CERTIFICATE, CLUSTER_KEY, HOST_FILES
 from cluster.identity import read_cluster_keys
 from cluster.local.address import apply_change, own_servers
 from cluster.local.hosts import AddressChange
-from cluster.local.key_files import accepted_file
-from cluster.local.public import PUBLIC_FILES, extend_if_due, is_extension_of
+from cluster.local.public import extend_if_due, is_extension_of
 from cluster.local.settings import change_settings, setting_value, use_certificate
 from cluster.sealing import ClusterKeys, key_id
-from cluster.work_folder import MINIO_CONFIG_FILE
 
-ROOT_KEY = "root key"
-CLUSTER_KEY = "cluster key"
-CERTIFICATE = "certificate"
 CERTIFICATE_USE = "choice of the certificate"
 """An item without content. Each version points the API processes that have a certificate of their own to the shared
 one. It is apart from `CERTIFICATE`, which also changes when a host joins."""
-AUTHORITY = "key of the CA"
-MINIO_CONFIG = "settings of mc admin config"
 SETTING = "setting "
 """Begins the name of a setting's item, as in `setting s3.region`."""
 ADDRESS = "address of "
@@ -45,14 +39,7 @@ decode_contents = msgspec.msgpack.Decoder(Contents).decode
 
 def files_of(config: Config, name: str) -> tuple[Path, ...]:
     """The files of an item, in the order in which they are written. An item of a later release has none."""
-    tls = config.path(config.identity.tls)
-    return {
-        ROOT_KEY: (accepted_file(config), config.path(config.identity.credentials)),
-        CLUSTER_KEY: (config.path(config.identity.cluster_key),),
-        CERTIFICATE: tuple(tls / file for file in PUBLIC_FILES),
-        MINIO_CONFIG: (Path(config.base, MINIO_CONFIG_FILE),),
-        AUTHORITY: (tls / "ca.key",),
-    }.get(name, ())
+    return tuple(config.host_file(one.name) for one in HOST_FILES if one.shared_as == name)
 
 
 def read_item(config: Config, name: str) -> bytes:

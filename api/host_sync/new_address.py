@@ -11,11 +11,12 @@ import trio
 from msgspec.structs import replace
 
 from api.data.space import disks_in_use
-from api.host_sync.items import ADDRESS, CERTIFICATE, SETTING, read_item
+from api.host_sync.items import ADDRESS, SETTING, read_item
 from api.host_sync.registration import change_registry, read_sync_state
 from api.host_sync.sharing import apply_shared, opened, own_recipient, share
 from cluster.config import Config
 from cluster.errors import Refused
+from cluster.host_files import CERTIFICATE
 from cluster.local import public
 from cluster.local.address import changed_url, place_of
 from cluster.local.hosts import AddressChange, local_nodes_only

@@ -16,12 +16,13 @@ import msgspec
 import trio
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
-from api.host_sync.items import AUTHORITY, SETTING, files_of, has_item, read_item, write_items
+from api.host_sync.items import SETTING, files_of, has_item, read_item, write_items
 from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.host_files import AUTHORITY
 from cluster.linux import fcntl
 from cluster.local import public
 from cluster.node_keys.host_keys import reloaded

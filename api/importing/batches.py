@@ -1,18 +1,15 @@
 """Collects small new objects, so that one request stores many of them."""
 
-import os
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
-from pathlib import Path
 
 import msgspec
 
 from api.client.http import decode
 from api.client.s3 import S3Client, path_of
+from api.importing.direct import DirectClient
 from api.importing.listing import Version, Versions
-from api.minio.drives.files import Drive
 from api.s3.formats.batches import BYTES_MAX, PUTS_MAX, Outcome, Put
 from api.s3.formats.originals import BATCH, QUIET
 from cluster.errors import TrilithError
@@ -43,20 +40,16 @@ class Batches:
             self._waiting, self._bytes = [], 0
 
 
-def read_put(version: Version, headers: Mapping[str, str]) -> Put | None:
+def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> Put | None:
     """The PUT of a `plain` version with further headers. None if the version needs a request of its own."""
     assert version.plain is not None
+    assert isinstance(source, DirectClient), "only such a source lists plain versions"
     with suppress(OSError):
-        content = b"".join([_drive(folder).read_at(path, at, size) for folder, path, at, size in version.plain.spans])
+        content = source.read_plain(version.plain)
         digest = {"content-md5": b64encode(bytes.fromhex(version.etag)).decode()}
         if (put := Put(version.key, {**version.plain.headers, **headers, **digest}, content)).is_valid:
             return put
     return None
-
-
-@cache
-def _drive(folder: bytes) -> Drive:
-    return Drive(Path(os.fsdecode(folder)))
 
 
 def send_batch(client: S3Client, bucket: str, puts: Sequence[Put]) -> dict[str, dict[str, str]]:

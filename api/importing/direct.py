@@ -8,7 +8,7 @@ from typing import Any
 from api.client.endpoint import Access
 from api.client.http import Response
 from api.client.s3 import S3Client
-from api.importing.listing import ListsItself, Version
+from api.importing.listing import ListsItself, Plain, Version
 from cluster.errors import Refused
 
 VERIFIED = "x-trilith-verified"
@@ -27,6 +27,10 @@ class DirectClient(S3Client, ListsItself):
     @abstractmethod
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refused_answer`, or Corrupt."""
+
+    @abstractmethod
+    def read_plain(self, plain: Plain) -> bytes:
+        """The content of a version that this source has listed as `plain`. Raises OSError."""
 
     def allows_every_origin(self) -> bool:
         """Whether MinIO's setting `cors_allow_origin` has its default."""

@@ -123,7 +123,7 @@ class KeyCopier:
                 if (
                     original
                     and original.version_id
-                    and (put := read_put(version, condition | original_header(original)))
+                    and (put := read_put(stores.source, version, condition | original_header(original)))
                 ):
                     puts[put.key] = put
                     marks[put.key] = mark_of_copy(original.version_id, version.etag), mark_of_source(version)

@@ -11,7 +11,7 @@ from typing import Literal
 
 from api.recovery.quorum import Voters
 from api.recovery.remains import Remains
-from cluster.config import ApiConfig, Config, Identity
+from cluster.config import ApiConfig, Identity
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp
 from cluster.local.address import likely_address
@@ -100,10 +100,8 @@ def _only_damaged(found: Remains, wanted: str | None) -> list[Source]:
     return own
 
 
-def server_folders(found: Remains, config: Config | None) -> tuple[str, ...]:
-    """The arguments of `trilith server`; none unless the cluster behaves like MinIO."""
-    if config is None or not config.s3.like_minio:
-        return ()
+def server_folders(found: Remains) -> tuple[str, ...]:
+    """The arguments of `trilith server`, for a cluster that has that layout."""
     volumes = (one.parent if one.name.startswith("chunk-") else one for one in found.disks)
     return tuple(
         map(str, dict.fromkeys((found.folder, *(one for one in volumes if not one.is_relative_to(found.folder)))))
@@ -136,7 +134,7 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
             f"the cluster needs no recovery, because a majority of its members runs ({names}). {advice}{anew}",
         )
     if len(usable := voters.running | voters.intact) >= voters.needed and not force:
-        volumes = server_folders(found, found.config)
+        volumes = server_folders(found) if found.config and found.config.is_server else ()
         start = f"server {shlex.join(volumes)}" if volumes else f"up {folder} --detach"
         raise Refused(
             "HasQuorum",

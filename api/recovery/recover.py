@@ -1,31 +1,26 @@
-"""`trilith recover`: makes a working cluster from whatever is left (docs/recovery.md)."""
+"""Makes a working cluster from whatever is left of a lost one, for `trilith recover` (docs/recovery.md)."""
 
 import dataclasses
 import os
 import shlex
 import shutil
-import sys
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, redirect_stdout
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from secrets import token_urlsafe
-from typing import Any
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
-import click
 import msgspec
 
 from api.backup.opening import canonical, is_destination, is_remote, open_destination
-from api.backup.verified import check_named_keys, verify_backup
-from api.cli.metadata.recovery_report import Findings, Server, next_steps, print_findings
-from api.cli.options import directory_argument, json_option, plan_option, yes_option
-from api.cli.output import confirm, say
-from api.client.endpoint import directory_of
-from api.host.first_start import absolute_folders, member_folders
+from api.backup.verified import Verified, check_named_keys, verify_backup
+from api.host.background import stop_cluster
 from api.host.owner import prepare_folder
-from api.host.run import start_and_report, stop_cluster
 from api.recovery import steps
-from api.recovery.census import take_census
-from api.recovery.losses import newest_state
+from api.recovery.census import Census, take_census
+from api.recovery.losses import LOSSES_FILE, Losses, newest_state
 from api.recovery.plan import (
     choose_setup,
     choose_sources,
@@ -38,31 +33,30 @@ from api.recovery.plan import (
 from api.recovery.quorum import Voters, find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused
 from api.recovery.root_name import root_name_in, stored_root_name
-from cluster.config import FILE_NAME, Identity, load
+from api.terminal import say
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
-from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_cluster_keys, read_credentials, write_cluster_keys, write_credentials
 from cluster.local import hints
 from cluster.local.create import Shape, require_utf8_path
+from cluster.local.hints import program
 from cluster.local.hosts import is_this_host
 from cluster.local.owner import act_as_owner, refuse_files_of_root
-from cluster.local.public import advice_for
-from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, Restored, Snapshot
+from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, OldDisk, Restored, Snapshot
 from cluster.local.services import refuse_outside_sandbox
-from cluster.local.setup import Setup
+from cluster.local.setup import Secrets, Setup
 from cluster.local.sudo import readable, require_access
 from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 from cluster.local.takeover import refuse_unfinished_remains
 from cluster.ports import require_reachable_name
+from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.recovery.sources import Source, examine, verify_member
-
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_PORT = click.IntRange(0, 65535)
 
 
 @dataclasses.dataclass(frozen=True)
-class _Options:
+class RecoveryOptions:
+    """The options of `trilith recover`. `owner` is the value of --from."""
+
     disks: tuple[str, ...]
     member_dir: tuple[str, ...]
     backup: str | None
@@ -75,72 +69,83 @@ class _Options:
     admin_port: int | None
     force: bool
     plan: bool
-    yes: bool
-    as_json: bool
 
 
-@click.command()
-@directory_argument(required=True)
-@click.option(
-    "--disk",
-    "disks",
-    multiple=True,
-    metavar="FOLDER",
-    callback=absolute_folders,
-    help="A disk of the old cluster, unless DIRECTORY knows it; once for each.",
-)
-@click.option(
-    "--member-dir",
-    multiple=True,
-    metavar="FOLDER",
-    callback=member_folders,
-    help="A folder for metadata members, which may have old ones; once for each drive.",
-)
-@click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")
-@click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
-@click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
-@click.option("--lose-encrypted", is_flag=True, help="Go on although encrypted objects will be unreadable.")
-@click.option(
-    "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, and not the newest."
-)
-@click.option("--address", help="Where other hosts reach this one (default: as before).")
-@click.option("--port", type=_PORT, help="S3 and native objects (default: as before).")
-@click.option("--admin-port", type=_PORT, help="Operator API (default: as before).")
-@click.option("--force", is_flag=True, help="Go on although a majority of the members looks intact.")
-@plan_option
-@yes_option
-@json_option
-def recover(directory: str, **given: Any) -> None:
-    """Make a working cluster in DIRECTORY from what is left of a lost one, and start it.
+@dataclass(frozen=True)
+class Server:
+    """The arguments and the root user of `trilith server`."""
 
-    It takes the newest metadata among the members, the mirrors on the disks and a backup. If all are damaged, it
-    saves what verifies. It first shows what comes back, and asks. The old files are kept.
-    If it was interrupted, run it again.
+    folders: tuple[str, ...]
+    root_name: str
 
-    \b
-    Exit codes: 0 all disks and objects are back; 8 some are missing, or a source is damaged.
+
+@dataclass(frozen=True)
+class Findings:
+    """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
+    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known."""
+
+    found: Remains
+    state: Verified
+    disks: dict[str, Path]
+    census: Census
+    setup: Setup | None
+    secrets: Secrets | None
+    voters: Voters | None
+    shape: Shape
+    key_file: Path | None
+    has_root: bool
+    backup: str | None
+    losses: Losses
+    server: Server | None
+
+    @property
+    def missing_disks(self) -> list[OldDisk]:
+        return [one for one in self.state.disks if one.state != "removed" and one.disk_id not in self.disks]
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether all disks, objects and keys are here, and no damaged source may have had a later state."""
+        is_damaged = any(one.damage for one in self.found.sources)
+        has_keys = all(one.opens for one in self.state.named_keys)
+        return has_keys and not (self.missing_disks or self.census.unreadable or is_damaged)
+
+    @property
+    def other_hosts(self) -> list[str]:
+        """The addresses of the other hosts that had a member or a missing disk."""
+        hosts = {*(self.voters.hosts.values() if self.voters else ()), *(one.host for one in self.missing_disks)}
+        return sorted(hosts - {"", self.setup.host if self.setup else ""})
+
+
+class Review(NamedTuple):
+    """`show` gets what a recovery has found. `confirm` follows before any change, and raises Refused to prevent it."""
+
+    show: Callable[[Findings], None]
+    confirm: Callable[[], None]
+
+
+@contextmanager
+def recovered(given: Path, options: RecoveryOptions, review: Review) -> Iterator[steps.Recovery]:
+    """Create the cluster in the folder `given`, or continue an interrupted recovery. With `options.plan`, change
+    nothing.
+
+    The caller starts the cluster in this context, which locks out other recoveries. Raises Refused: HasQuorum if the
+    old cluster works, NothingFound or NoDisk if too little is left, and RecoveryUnderWay during another recovery.
     """
-    options, folder = _Options(**given), directory_of(directory).resolve()
+    folder = given.resolve()
     for path in (str(folder), *options.disks, *options.member_dir):
         require_utf8_path(Path(path))
     if options.address is not None:
         require_reachable_name(options.address)
         if not is_this_host(options.address):
             raise Refused("BadAddress", f"{options.address} is not an address of this host")
-    options = _as_owner(directory_of(directory), options)
+    options = _as_owner(given, options)
     with _work_folder(folder):
         if (plan := steps.stored_plan(folder)) is not None:
             _continue(folder, plan, options)
-        else:
-            plan = _made_before(folder, options) or _begin(folder, options)
-        code = 0
-        if not options.plan:
-            with redirect_stdout(sys.stderr if options.as_json else sys.stdout):
-                code = _start(folder, plan, options)
-    sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
+        yield plan or _made_before(folder, options) or _begin(folder, options, review)
 
 
-def _as_owner(folder: Path, options: _Options) -> _Options:
+def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
     """Act as the owner of the folder, and return the options with files that the owner can read."""
     is_file = options.backup is not None and not is_destination(options.backup)
     act_as_owner(folder, starts=True)
@@ -177,7 +182,7 @@ def _work_folder(folder: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def _continue(folder: Path, plan: steps.Recovery, options: _Options) -> None:
+def _continue(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> None:
     if (own := Path(plan.aside).parent).exists() and not own.samefile(folder):
         advice = f"{hints.recover(str(own))} completes that. If the copy replaces the original, move it there"
         raise Refused("CopiedFolder", f"{folder} is a copy of {own}, whose recovery was interrupted; {advice}")
@@ -189,8 +194,8 @@ def _continue(folder: Path, plan: steps.Recovery, options: _Options) -> None:
         steps.carry_out(folder, plan)
 
 
-def _made_before(folder: Path, options: _Options) -> steps.Recovery | None:
-    """The plan of a recovery that lacks only its start, unless that cluster was lost in its turn."""
+def _made_before(folder: Path, options: RecoveryOptions) -> steps.Recovery | None:
+    """The plan of a finished recovery whose cluster has not started yet. None also if that cluster is lost again."""
     plan = steps.stored_plan(folder, MADE_FILE)
     if plan is None or options.plan or options.force or options.owner not in (None, plan.facts.snapshot.cluster_id):
         return None
@@ -200,7 +205,7 @@ def _made_before(folder: Path, options: _Options) -> steps.Recovery | None:
     return plan if voters and len(voters.running | voters.intact) >= voters.needed else None
 
 
-def _begin(folder: Path, options: _Options) -> steps.Recovery:
+def _begin(folder: Path, options: RecoveryOptions, review: Review) -> steps.Recovery:
     """Show what comes back. Unless only the plan is wanted, ask, and create the cluster."""
     steps.clear_work(folder)
     found = find_disks(folder, map(Path, options.disks))
@@ -209,7 +214,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
         raise Refused(
             "NoDisk", f"give the old disks by --disk. If none is left, run `{command}`, with new disks by --disk"
         )
-    if found.config is not None:  # before the database of a cluster that works is read
+    if found.config is not None:  # refuse a cluster that works before its database is read
         refuse_quorum(find_voters(found, found.config), found, "", force=True)
     key, root = (
         key_file(found, options.cluster_key_file, "cluster_key"),
@@ -219,7 +224,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
         if file is not None:
             read(file)
     findings = _examine(found, options, key, root)
-    print_findings(findings, as_json=options.as_json)
+    review.show(findings)
     check_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
     snapshot = msgspec.convert(findings.state.snapshot, Snapshot, from_attributes=True)
     plan = steps.Recovery(
@@ -234,8 +239,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
     )
     if options.plan:
         return plan
-    if not options.yes:
-        confirm("nothing was changed; --yes goes on without this question")
+    review.confirm()
     _stop_old(findings)
     with locked(folder / RUN_NAME):
         require_unused(found.members, found.disks)
@@ -244,7 +248,7 @@ def _begin(folder: Path, options: _Options) -> steps.Recovery:
     return plan
 
 
-def _examine(found: Remains, options: _Options, given_key: Path | None, root: Path | None) -> Findings:
+def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, root: Path | None) -> Findings:
     work = found.folder / RECOVERING
     with _opened_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
         say("looking for the metadata")
@@ -266,9 +270,9 @@ def _examine(found: Remains, options: _Options, given_key: Path | None, root: Pa
         say("comparing it with the disks")
         census = take_census(file, disks, chunk_ids, work / "census")
     shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
-    volumes = server_folders(found, setup.config if setup else None)
+    volumes = server_folders(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
-    shape = dataclasses.replace(shape, member_dir=member_dirs(found, members))
+    shape = dataclasses.replace(shape, member_dir=member_dirs(found, members), is_server=bool(volumes))
     server = (
         Server(volumes, root_name or root_name_in(file) or os.getenv("MINIO_ROOT_USER", "minioadmin"))
         if volumes
@@ -300,7 +304,7 @@ def _new_root_key(findings: Findings) -> Path | None:
     return file
 
 
-def _with_ports(shape: Shape, options: _Options) -> Shape:
+def _with_ports(shape: Shape, options: RecoveryOptions) -> Shape:
     ports: dict[str, Any] = {"port": options.port, "admin_port": options.admin_port}
     return dataclasses.replace(shape, **{name: port for name, port in ports.items() if port is not None})
 
@@ -331,26 +335,47 @@ def _stop_old(findings: Findings) -> None:
     if setup is not None:
         refuse_quorum(find_voters(found, setup.config), found, setup.host, force=True)
     if supervisor_pid(found.folder) is not None:
-        with redirect_stdout(sys.stderr):
-            stop_cluster(found.folder)
+        say(stop_cluster(found.folder))
     for one in found.sources:
         if one.kind == "member" and examine(Source("member", one.path)).changes_after(one.end).number:
             raise Unavailable("ChangedElsewhere", f"{one.path} has got further changes meanwhile; run this again")
 
 
-def _start(folder: Path, plan: steps.Recovery, options: _Options) -> int:
-    code = 0
-    config = load(folder / FILE_NAME)
-    click.echo(f"made cluster {config.cluster_id} in {folder}")
-    if os.path.exists(plan.aside):
-        click.echo(f"the old configuration and keys are in {plan.aside}")
-    if supervisor_pid(folder) is None:
-        code = start_and_report(folder, {"port": options.port, "admin_port": options.admin_port})
-    for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
-        say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
-        code = code or CommandExit.INCOMPLETE
-    if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
-        say(advice)
-    click.echo("\n".join(("Next:", *plan.advice)))
-    (folder / RECOVERING / MADE_FILE).unlink()
-    return code
+def next_steps(findings: Findings) -> Iterator[str]:
+    """Lines that say what to do after the start, each followed by its commands."""
+    folder, missing = shlex.quote(str(findings.found.folder)), findings.missing_disks
+
+    def command(words: str) -> str:
+        return f"    {program()} {words} --dir {folder}"
+
+    if findings.losses.counts:
+        yield "  Read what is lost, and open what was closed, before lifecycle rules expire hidden versions:"
+        yield f"    cat {shlex.quote(str(free_aside(findings.found.folder) / LOSSES_FILE))}"
+    if others := findings.other_hosts:
+        options = "" if findings.shape.address else " --address ADDRESS"
+        options += " --members 5" if findings.voters and len(findings.voters.hosts) > Shape.members else ""
+        yield "  Let the other hosts, or new ones, join. Add their old disks to the printed line by --disk:"
+        if findings.state.snapshot.level < RESIZE_LEVEL:
+            yield command(f"level --raise {RESIZE_LEVEL}")
+        yield command(f"host add --count {len(others)}{options}")
+    if missing:
+        yield "  Add each missing disk that turns up on this host, and each new drive:"
+        yield command("disk add FOLDER")
+    if "backup" in findings.census.unreadable:
+        yield "  Fill in the content that only the backup has:"
+        yield command(f"backup check --repair --from {shlex.quote(findings.backup or '')}")
+    if missing:
+        yield "  Remove the disks that are lost for good:"
+        yield from (command(f"disk remove {disk.node}") for disk in missing)
+    url, former = (findings.setup.config.s3.public_url, findings.setup.host) if findings.setup else ("", "")
+    if urlsplit(url).hostname in {*others, former} - {findings.shape.address}:
+        yield f"  The public URL {url} is not that of this host. If no host returns with that address, change it:"
+        yield command("settings set s3.public_url=URL")
+    yield "  Replication, notifications, expiry, backups and the freeing of space are paused. When the data is right:"
+    yield command("resume")
+    if server := findings.server:
+        yield f"  Stop it, and start your server with its usual options and variables (root is {server.root_name}):"
+        yield f"    {program()} down {folder}"
+        yield f"    {program()} server {shlex.join(server.folders)}"
+        if findings.missing_disks:
+            yield "  Give it each new drive too, after `trilith disk add`."

@@ -9,31 +9,27 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from api.host_sync.envelope import KEY_FILE
-from api.host_sync.sharing import APPLIED_FILE
 from chunkd.store.layout import FolderFormat, read_format
-from cluster.config import FILE_NAME, Config, Identity, load
+from cluster.config import FILE_NAME, Config, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
+from cluster.host_files import COPY_FILE, HOST_FILES, OWN_FILES
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.hosts import has_moved, refuse_copy
-from cluster.local.restored import ASIDE, RESTORED_FILE
+from cluster.local.restored import ASIDE
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
 from cluster.twin_files import disks_below
-from cluster.work_folder import COPY_FILE, OWN_FILES, is_supervised, live_folder
+from cluster.work_folder import is_supervised, live_folder
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
 from metaraft.mirror.reader import find_mirrors
-from metaraft.protocol.addresses import MEMBERS_FILE
 from metaraft.recovery.sources import Source, examine
 from metaraft.rows.lmdb import DATA_FILE
 
-_USUAL = Identity()
-_OWN_FILES = (
+_SET_ASIDE = (
     *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),  # the new nodes have the same names
-    *(_USUAL.tls, _USUAL.cluster_key, _USUAL.credentials, f"{_USUAL.credentials}.accepted"),
-    *(KEY_FILE, APPLIED_FILE, MEMBERS_FILE, RESTORED_FILE, "*.replacing", COPY_FILE, FILE_NAME),
+    *("tls", "*.replacing", COPY_FILE, *(one.name for one in HOST_FILES if one.is_set_aside)),
 )
 
 
@@ -141,7 +137,7 @@ def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
     for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
         if os.access(member.parent, os.W_OK):
             set_aside(member)
-    move_aside(folder, aside, [path for pattern in _OWN_FILES for path in folder.glob(pattern)])
+    move_aside(folder, aside, [path for pattern in _SET_ASIDE for path in folder.glob(pattern)])
 
 
 def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
@@ -159,7 +155,7 @@ def old_settings(folder: Path, cluster_id: str) -> list[Path]:
     with suppress(Refused):
         config = load(folder / FILE_NAME)
         is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(live_folder(folder))
-        if config.cluster_id == cluster_id and config.s3.like_minio and is_emptied:
+        if config.cluster_id == cluster_id and config.is_server and is_emptied:
             patterns = (*(f"{name}*" for name in OWN_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
             found = sorted({path for pattern in (*patterns, "chunk-*") for path in folder.glob(pattern)})
             return sorted(found, key=lambda path: path.name == FILE_NAME)

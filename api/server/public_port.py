@@ -31,7 +31,7 @@ async def open_public_port(
     never returns if the two sockets could have the same address, and would share their connections."""
     local_host, port = local.getsockname()[:2]
     is_private = name == "operator" and not config.s3.public_operator
-    if is_private and config.s3.like_minio and config.s3.public_listen and not (has_tls or is_loopback(local_host)):
+    if is_private and config.s3.public_listen and not (has_tls or is_loopback(local_host)) and config.is_server:
         workers.add("operator_https").note_error(
             f"the console at port {port} serves plain HTTP to other machines; run `trilith settings set "
             "s3.public_operator=true`, and restart `trilith server`"
@@ -47,7 +47,7 @@ async def open_public_port(
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
-    if config.s3.like_minio and host == "0.0.0.0":  # noqa: S104 - `trilith server` keeps IPv6 when it gets a certificate
+    if config.s3.like_minio and host == "0.0.0.0":  # noqa: S104 - MinIO answers over IPv6 too at this address
         host = "::"
     folder, logged = config.path(config.identity.tls), ""
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other

@@ -1,16 +1,16 @@
 """Creates and starts a member that a command on another host has added with an address of this host.
 
-Every steward does this for its own host, with or without the lease. `trilith member prepare` does the work and the
+Every steward does this for its own host, with or without the lease. The task `PrepareMember` does the work and the
 checks: it creates the folder of an incarnation only once, and not while another command is working on that member.
 """
 
-import subprocess
-import sys
 from pathlib import Path
 
 import trio
 
+from api.workers.tasks import PrepareMember, run_task
 from cluster.config import Config, address
+from cluster.errors import TrilithError
 from cluster.idle import doze
 from cluster.local.hosts import is_this_host
 from cluster.local.supervisor import RUN_NAME, ask_to_start
@@ -42,13 +42,10 @@ def _is_missing_here(config: Config, name: str, listen: str) -> bool:
 
 
 async def _create(config: Config, name: str, incarnation: str) -> None:
-    line = [sys.executable, "-P", "-m", "api.cli.main", "member", "prepare", name, incarnation, "--dir", config.base]
     try:
-        await trio.run_process(line, capture_stdout=True, stderr=subprocess.STDOUT)
+        await run_task(config, PrepareMember(name, incarnation))
         ask_to_start(Path(config.base, RUN_NAME), name)
-    except subprocess.CalledProcessError as error:
-        _log.error("member_not_created", member=name, reason=error.stdout.decode(errors="replace").strip())
-    except OSError as error:
+    except (TrilithError, OSError) as error:
         _log.error("member_not_created", member=name, reason=str(error))
     else:
         _log.info("member_created", member=name)

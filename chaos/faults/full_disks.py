@@ -26,9 +26,9 @@ import msgspec
 import structlog
 import trio
 
-from api.cli.output import unwrap_interrupt
 from api.client.names import Name
 from api.client.paths import object_path
+from api.terminal import unwrap_interrupt
 from chaos.faults.harness import Extent, Harness, run_rounds, running
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.processes import Roles

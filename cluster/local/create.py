@@ -44,6 +44,7 @@ from cluster.config import (
 )
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
+from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hints import recover
@@ -77,7 +78,8 @@ _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
 class Shape:
     """Processes and addresses of a new cluster. `address` is this host's address, and is set if other hosts will
     join. `disks` has the absolute folders of the chunk daemons, unless they are in the cluster's folder. The
-    members' folders are spread over the absolute folders in `member_dir`."""
+    members' folders are spread over the absolute folders in `member_dir`. `is_server` marks the folder as one of
+    `trilith server`."""
 
     members: int = 3
     chunkds: int = 3
@@ -94,6 +96,7 @@ class Shape:
     member_dir: tuple[str, ...] = ()
     public: PublicAccess | None = None
     root_key: identity.Credentials | None = None
+    is_server: bool = False
 
 
 @dataclass(frozen=True)
@@ -145,6 +148,8 @@ def create(
     try:
         if origin is not None:
             write_restored(directory, origin.facts)
+        if shape.is_server:
+            (directory / APPLIED_VARIABLES_FILE).touch()
         _create_keys(config, shape, origin)
         _prepare_all(draft, config, origin, forks=forks and prepare_forks())
     except BaseException:

@@ -1,13 +1,13 @@
 """Complete commands for messages, so that the operator can copy them."""
 
-import os
 import shlex
 import shutil
 import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from cluster.work_folder import COPY_FILE, INNER_NAME, home_of
+from cluster.host_files import is_server_folder
+from cluster.work_folder import INNER_NAME, home_of
 
 
 def program() -> str:
@@ -19,7 +19,7 @@ def start(folder: Path) -> str:
     """The command that starts the cluster in a folder."""
     is_inner = folder.name == INNER_NAME
     quoted = shlex.quote(str(folder.parent if is_inner else folder))
-    is_server = is_inner or os.path.exists(folder / COPY_FILE)
+    is_server = is_inner or is_server_folder(folder)
     return f"`trilith server {quoted}`, with any further folders," if is_server else f"`trilith up {quoted}`"
 
 

@@ -141,7 +141,7 @@ def has_moved(config: Config) -> bool:
     configuration may lead to the drives of the original."""
     for node in config.chunkd:
         own, configured = Path(config.base, node.name), Path(config.base, node.directory)
-        if config.s3.like_minio and configured.name == node.name and os.path.exists(own / "format"):
+        if configured.name == node.name and os.path.exists(own / "format") and config.is_server:
             return not (os.path.exists(configured) and own.samefile(configured))
     return False
 

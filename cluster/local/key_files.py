@@ -17,11 +17,11 @@ import msgspec
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
 from cluster.local.sections import locked_for_change
 from cluster.local.supervisor import wait_until_stored
 from cluster.process import read_pid, start_time
-from cluster.work_folder import RETIRED_FILE
 
 OVERLAP_S = 2 * 3600
 """How long the former secret of the root key is accepted: temporary credentials that were made with it last an hour,
@@ -59,8 +59,7 @@ class _Loaded(msgspec.Struct, frozen=True):
 
 def accepted_file(config: Config) -> Path:
     """The file with other secrets of the root key."""
-    credentials = config.path(config.identity.credentials)
-    return credentials.with_name(f"{credentials.name}.accepted")
+    return config.host_file("credentials.json.accepted")
 
 
 def versions(config: Config) -> Versions:
@@ -149,7 +148,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
-        if config.s3.like_minio:
+        if config.is_server:  # its variables may still have the former secret
             retired = sorted({*_retired(config), _hash(present.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(present, secret_key=secret))

@@ -11,8 +11,9 @@ from pathlib import Path
 
 from cluster.config import FILE_NAME
 from cluster.errors import Refused
+from cluster.host_files import COPY_FILE, OWN_FILES
 from cluster.local.accounts import chown_hint, name_of
-from cluster.work_folder import COPY_FILE, LOCK_FILE, OWN_FILES, RUN_NAME, home_of, is_supervised, live_folder
+from cluster.work_folder import LOCK_FILE, RUN_NAME, home_of, is_supervised, live_folder
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")

@@ -13,17 +13,20 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from cluster.config import FILE_NAME, Config, Identity, checked, load
+from cluster.config import FILE_NAME, Config, checked, load
 from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.host_files import HOST_FILES
 from cluster.identity import file_version, read_cluster_keys
 from cluster.local.address import lost_address
 from cluster.local.hosts import local_nodes_only, own_host
-from cluster.local.public import PUBLIC_FILES
 from cluster.sealing import Sealer
-from cluster.work_folder import MINIO_CONFIG_FILE, RETIRED_FILE
 
 _PURPOSE = "setup of a host"
 """The associated data of the seal. No access key has a space."""
+
+
+_LAYOUTS = {True: "layout server", False: "layout up"}
+"""A setup states its layout among its `nodes`, because earlier releases refuse a new field. No node has such a name."""
 
 
 class Secrets(msgspec.Struct, frozen=True):
@@ -72,6 +75,12 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """The configuration. Raises Refused (BadConfig)."""
         return checked(self.values, Path(FILE_NAME))
 
+    @property
+    def is_server(self) -> bool:
+        """Whether the host had the layout of `trilith server`. In a setup of release 0.3 or earlier, only the dialect
+        shows that."""
+        return _LAYOUTS[True] in self.nodes or (_LAYOUTS[False] not in self.nodes and self.config.s3.like_minio)
+
     def secrets(self, key_file: Path | None) -> Secrets | None:
         """None if the cluster key in the file does not open them. Raises Refused (NoClusterKey) for an invalid file."""
         if key_file is not None:
@@ -97,7 +106,7 @@ def pack_setup(config: Config) -> bytes:
     )
     values = msgspec.to_builtins(blank.added_to(config))
     del values["alerts"]  # earlier releases refuse even the empty section
-    nodes = tuple(node.name for node in local_nodes_only(config).nodes)
+    nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
         _with_checksum(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
     )
@@ -141,9 +150,6 @@ def _present(config: Config) -> Config:
 
 
 def _files(config: Config) -> dict[str, Path]:
-    usual = Identity()
-    names = {name: name for name in (config.metrics.token_file, *named_files(config)) if is_inside(name)}
-    names |= {name: name for name in (MINIO_CONFIG_FILE, RETIRED_FILE)}
-    names[usual.credentials] = config.identity.credentials
-    names |= {f"{usual.tls}/{name}": f"{config.identity.tls}/{name}" for name in PUBLIC_FILES}
-    return {name: Path(config.base, path) for name, path in names.items()}
+    named = filter(is_inside, (config.metrics.token_file, *named_files(config)))
+    own = {one.name: config.host_file(one.name) for one in HOST_FILES if one.in_setup}
+    return {name: Path(config.base, name) for name in named} | own

@@ -12,9 +12,10 @@ from pathlib import Path
 
 from cluster.config import FILE_NAME, Config, TakeoverConfig
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import COPY_FILE
 from cluster.local.endpoints import STARTING_FILE
 from cluster.twin_files import FORMAT_NAME
-from cluster.work_folder import COPY_FILE, INNER_NAME, is_supervised
+from cluster.work_folder import INNER_NAME, is_supervised
 
 MINIO_NAME = ".minio.sys"
 

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
+from cluster.host_files import COPY_FILE
 from cluster.idle import DOZE_S, doze, is_idle, tick
 from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import CHUNK_BYTES, MIB
@@ -29,7 +30,6 @@ from cluster.local.setup import pack_setup, setup_stamp
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.tasks import move_on_after_running
-from cluster.work_folder import COPY_FILE
 from metaraft.journal.journal import Journal
 from metaraft.mirror.database_copy import copy_database
 from metaraft.mirror.drive import REMOVAL_S, Drive, device_of

@@ -130,7 +130,7 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
         ),
         ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
         ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet", "email"}),
-        ("api.host.run", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
+        ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509", "metaraft"}),
     ],
 )
 @pytest.mark.exhaustive

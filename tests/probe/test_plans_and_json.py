@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from api.admin.local import add_disk as add
+from api.admin.local import disks as add
 from cluster.config import FILE_NAME, load
 from tests.api.cli.listed import listed_commands
 from tests.driver import Site, wait

@@ -12,11 +12,11 @@ from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from chunkd.store.contents import live_names
 from cluster.errors import Unavailable
+from cluster.host_files import COPY_FILE
 from cluster.identity import read_credentials
 from cluster.local.create import Shape
 from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_ports
-from cluster.work_folder import COPY_FILE
 from tests import folders
 from tests.driver import Http, Running, trilith
 from tests.patience import be_patient, patient

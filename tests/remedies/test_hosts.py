@@ -20,6 +20,7 @@ from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
 from cluster.errors import Unavailable
+from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.local import public
 from metaraft.storage import database
 from tests.driver import Site, hang, wait
@@ -187,7 +188,8 @@ def test_the_status_leads_a_grown_server_to_three_copies():
 
     (site := Site()).start(hosts=3)
     site.run("bucket", "set", "files", "--copies=1")
-    site.run("settings", "set", "s3.like_minio=true", "copies=1")  # as after an interrupted `host add`
+    (site.folder / APPLIED_VARIABLES_FILE).touch()
+    site.run("settings", "set", "copies=1")  # as after an interrupted `host add` on a server
     site.follow(finding=wait(advice, lambda found: "bucket set files" in str(found))[0])
     site.follow(finding=wait(advice, lambda found: "settings set" in str(found))[0])
     wait(site.status, lambda found: found.get("protection") and found["protection"]["survives_host"])

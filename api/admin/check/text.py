@@ -1,44 +1,17 @@
-"""`trilith check`: compares references, replicas and disks of a running cluster."""
+"""The report of a check as text, for `trilith check` and for the operator API. Pure."""
 
-import sys
 from collections.abc import Iterator
 
-import click
-import trio
-
-from api.admin.action import Admin
 from api.admin.check import consistency
-from api.admin.check.comparison import Affected, Comparison, Report
-from api.admin.check.lost import Deletion, apply_deletion, plan_deletion
-from api.admin.check.mirrors import check_mirrors
-from api.admin.check.object_keys import KeysRead, read_object_keys
-from api.admin.check.reading import Read, Reading
+from api.admin.check.comparison import Affected, Report
+from api.admin.check.object_keys import KeysRead
+from api.admin.check.reading import Read
 from api.admin.check.replicas import Fault
-from api.admin.local.counters import compare_counters
-from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
-from api.admin.session import administer, operate
-from api.cli.check.remote import check_remotely, wait_for_latest
-from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
-from api.cli.output import confirm, meter, print_json, say
-from api.client.names import Name, parse
-from api.client.ports import find_operator, find_remote_operator
 from api.client.progress import shown
-from api.data.nodes import Nodes
 from api.http.version_ids import which_id
-from api.kms.service import KeyService
-from api.steward.cluster_keys import FileSealer
-from cluster.config import Config
-from cluster.errors import Refused
-from cluster.exit_codes import CommandExit
-from cluster.outside_proxy import set_proxy
-from cluster.tasks import open_tasks
 from cluster.text import human_bytes, plural
 from metaraft.protocol.check import Keyless, WrongCounters
-from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Which
-
-_PROGRESS_S = 60.0
-"""Interval of the lines of progress, for a log file."""
 
 SHOWN_MAX = 1000
 """The most objects that the text output lists. The JSON output lists more."""
@@ -47,203 +20,53 @@ _CHUNKS_SHOWN_MAX = 3
 """The most chunks that the text output lists for one object."""
 
 
-@click.command()
-@directory_argument()
-@click.option(
-    "--read",
-    is_flag=False,
-    flag_value="",
-    type=TEXT,
-    metavar="[BUCKET[/PREFIX]]",
-    help="First verify the stored bytes, and decrypt the keys: of all objects, or of those named.",
-)
-@click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
-@click.option(
-    "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
-)
-@click.option("--latest", is_flag=True, help="Print the result of the last check from the console or a laptop.")
-@yes_option
-@endpoint_option()
-@json_option
-def check(
-    directory: str | None,
-    read: str | None,
-    repair: bool,
-    delete_lost: bool,
-    latest: bool,
-    yes: bool,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
-    """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
-
-    \b
-    Exit codes: 0 no differences; 3 no such bucket;
-    5 a daemon did not respond, or something else could not be compared;
-    8 differences, or corrupt replicas without --repair.
-    """
-    if latest:
-        if read is not None or repair or delete_lost or as_json:
-            raise click.UsageError("--latest prints a check with the options that it was started with")
-        sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
-    _require_valid_options(read, endpoint, delete_lost=delete_lost)
-    scope = parse(read) if read else None
-    if not delete_lost and (remote := find_remote_operator(directory, endpoint)):
-        request = CheckRequest(read, repair, "json" if as_json else "text")
-        sys.exit(_print_outcome(request, check_remotely(remote, request)))
-    config = config_of(directory)
-    comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)
-    report = comparison.report
-    if delete_lost and report.objects_lost:
-        plan = plan_deletion(comparison)
-        if not yes:
-            for line in _objects(report, plan.objects):
-                say(line)
-            _name_backups(config, report)
-            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(plan.objects)}")
-            confirm("nothing was deleted")
-        deleted = _delete(config, plan, as_json=as_json)
-        report = _compare(config, None, repair=False).report
-        report.deleted, report.made, report.added = deleted, comparison.report.made, comparison.report.added
-        report.read, report.damaged = comparison.report.read, comparison.report.damaged
-    report.mirrors, unread = operate(config, lambda meta, _nodes: check_mirrors(meta, read=read == ""))
-    report.unchecked += unread
-    if as_json:
-        print_json(report)
-    else:
-        _print(report, config.home)
-    if report.objects_lost:
-        _name_backups(config, report)
-    if not report.complete:
-        sys.exit(CommandExit.UNAVAILABLE)
-    if not report.equal or (report.damaged and not repair and not report.deleted):
-        sys.exit(CommandExit.INCOMPLETE)
+class Note(str):
+    """A line of advice or about the check itself. It goes to standard error, and is no part of the result."""
 
 
-def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
-    if read and read.startswith(("/", ".")):
-        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
-    if read and delete_lost:
-        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
-    if delete_lost and endpoint is not None:
-        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
-
-
-def _name_backups(config: Config, report: Report) -> None:
-    from api.admin.local.lost_advice import backups_with_lost  # slow to import, and only for Linux
-
-    for line in backups_with_lost(config, report):
-        say(shown(line))
-
-
-def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
-    """Print the output of a check that a host has run, and return its exit code."""
-    for note in done.notes:
-        say(shown(note))
-    if request.format == "json":
-        click.echo(done.report.encode(), nl=False)
-    else:
-        click.echo("\n".join(map(shown, done.report.splitlines())))
-    return CHECK_EXITS[done.state]
-
-
-def _read(config: Config, scope: Name | None) -> Reading:
-    async def act(meta: MetaClient, nodes: Nodes) -> Reading:
-        set_proxy(config.outbound)
-        admin = Admin(config, meta, nodes, progress)
-        reading, keys = Reading(admin, scope), KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
-        async with open_tasks() as nursery:
-            if not progress.is_shown:
-                nursery.start_soon(_say_progress, reading)
-            await reading.run()
-            await nursery.start(keys.run)
-            reading.read.keys = await read_object_keys(admin, keys, scope)
-            nursery.cancel_scope.cancel()
-        return reading
-
-    try:
-        with meter() as progress:
-            return operate(config, act)
-    except Refused as error:
-        if error.code != "NoSuchBucket":
-            raise
-        raise Refused(
-            error.code, f"{error.message}; a DIRECTORY goes before --read", detail={"status": "404"}
-        ) from error
-
-
-async def _say_progress(reading: Reading) -> None:
-    read = reading.read
-    while True:
-        await trio.sleep(_PROGRESS_S)
-        if reading.total:
-            say(f"verified {human_bytes(read.bytes)} of {human_bytes(reading.total)}: {read.corrupt} corrupt")
-
-
-def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:
-    counters = compare_counters(config)
-    return administer(config, lambda admin: Comparison(admin, counters, reading).run(repair=repair))
-
-
-def _delete(config: Config, plan: Deletion, *, as_json: bool) -> list[Affected]:
-    deleted: list[Affected] = []
-
-    def on_deleted(one: Affected) -> None:
-        deleted.append(one)
-        (say if as_json else click.echo)(f"deleted {name_of(one)}")
-
-    def on_locked(one: Affected, reason: str) -> None:
-        say(f"kept {name_of(one)}: {reason}")
-
-    administer(config, lambda admin: apply_deletion(admin, plan, on_deleted, on_locked), quiet=True)
-    return deleted
-
-
-# ---- text
-
-
-def _print(report: Report, folder: str) -> None:
-    for line in _objects(report, report.objects):
-        click.echo(line)
+def describe_report(report: Report, folder: str) -> Iterator[str]:
+    """The lines of a report. `folder` is the cluster's folder, for the commands in them."""
+    yield from describe_objects(report, report.objects)
     if report.objects_affected > SHOWN_MAX:
-        click.echo(f"... and {report.objects_affected - SHOWN_MAX} more; --json names up to 100,000")
+        yield f"... and {report.objects_affected - SHOWN_MAX} more; --json names up to 100,000"
     for orphans in report.orphans:
-        click.echo(
+        yield (
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
             f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
         )
-    for line in (*_counters(report.counters), *report.mirrors):
-        click.echo(line)
+    yield from (*_counters(report.counters), *report.mirrors)
     for wrong in report.wrong_zones:
-        click.echo(wrong.describe(folder))
+        yield wrong.describe(folder)
     if report.crowded:
-        say("the steward moves crowded replicas to other zones, if disks there are up and have room")
+        yield Note("the steward moves crowded replicas to other zones, if disks there are up and have room")
     for name in report.silent:
-        say(f"{name} did not respond: what it has is unknown")
+        yield Note(f"{name} did not respond: what it has is unknown")
     for what in report.unchecked:
-        say(f"not compared: {what}")
+        yield Note(f"not compared: {what}")
     if report.beyond:
-        say(f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores")
+        yield Note(
+            f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores"
+        )
     if report.added or report.made:
         made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
-        say(f"{made} made, {added} added to the metadata")
+        yield Note(f"{made} made, {added} added to the metadata")
     for name, reason in report.unwritable.items():
-        say(f"the repair cannot store replicas on {name}: {shown(reason)}")
+        yield Note(f"the repair cannot store replicas on {name}: {shown(reason)}")
     for unread in report.read.unread if report.read else ():
-        say(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
-    _print_keys(report.read)
-    click.echo(_bytes_read(report.read))
-    click.echo(_summary(report))
+        yield Note(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
+    yield from _keys(report.read)
+    yield _bytes_read(report.read)
+    yield _summary(report)
 
 
-def _print_keys(read: Read | None) -> None:
+def _keys(read: Read | None) -> Iterator[str]:
     keys = KeysRead() if read is None else read.keys
     for one in keys.objects[:SHOWN_MAX]:
-        click.echo(f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}")
+        yield f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}"
     if keys.lacks_cluster_key:
-        say("not decrypted: the keys of objects, because this host has no cluster.key")
+        yield Note("not decrypted: the keys of objects, because this host has no cluster.key")
     for name, reason in keys.unchecked.items():
-        say(f"not decrypted: the objects of the key {name}: {shown(reason)}")
+        yield Note(f"not decrypted: the objects of the key {name}: {shown(reason)}")
 
 
 def _bytes_read(read: Read | None) -> str:
@@ -302,7 +125,7 @@ def _summary(report: Report) -> str:
     return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
 
 
-def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
+def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
@@ -365,15 +188,9 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.named_keys.wrong[:SHOWN_MAX]
     for keyless in counters.named_keys.keyless[:SHOWN_MAX]:
         yield f"{name_of(keyless)}: unreadable, because its key {keyless.named_key} was removed"
-    yield from counters.quotas[:SHOWN_MAX]
-    yield from counters.feeds[:SHOWN_MAX]
-    yield from counters.replication[:SHOWN_MAX]
-    yield from counters.lifecycle[:SHOWN_MAX]
-    yield from counters.rewrites[:SHOWN_MAX]
-    yield from counters.backups[:SHOWN_MAX]
-    yield from counters.savings[:SHOWN_MAX]
-    yield from counters.slices[:SHOWN_MAX]
-    yield from counters.inventory[:SHOWN_MAX]
+    of_features = counters.quotas, counters.feeds, counters.replication, counters.lifecycle, counters.rewrites
+    for lines in (*of_features, counters.backups, counters.savings, counters.slices, counters.inventory):
+        yield from lines[:SHOWN_MAX]
     yield from counters.version_ids
     yield from counters.classes
     yield from counters.past[:SHOWN_MAX]

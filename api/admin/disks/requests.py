@@ -70,3 +70,11 @@ async def _remove(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan
 
 def _outcome(plan: Plan, *lines: str) -> DiskOutcome:
     return DiskOutcome(lines, risk=plan.risk, warnings=plan.warnings)
+
+
+def report_outcome(outcome: DiskOutcome, request: DiskRequest, report: Callable[[str], None]) -> None:
+    """Report the lines of an outcome, and the risk of a plan."""
+    for line in outcome.lines:
+        report(line)
+    if request.plan and outcome.risk and not isinstance(request, DiskRemoval):  # a removal's lines have its risk
+        report(f"at risk: {outcome.risk.reason}")

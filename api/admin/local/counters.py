@@ -9,9 +9,8 @@ from pathlib import Path
 import msgspec
 
 from api.admin.local.saving import save_snapshot
-from api.cli.options import config_of
-from api.cli.output import meter, print_json, reporting_errors, say
-from cluster.config import Config
+from api.terminal import meter, print_json, reporting_errors, say
+from cluster.config import FILE_NAME, Config, load
 from cluster.linux import fcntl
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
@@ -31,14 +30,15 @@ def compare_counters(config: Config) -> WrongCounters | None:
 
 
 @reporting_errors()
-def _print_comparison(directory: str) -> None:
-    config = config_of(directory)
+def main(folder: str) -> None:
+    """The child process, which prints the result as JSON."""
+    config = load(Path(folder, FILE_NAME))
     logs = Path(config.home, config.run)
     with meter() as progress, ExitStack() as opened:
-        if (folder := roomy_folder(logs, Path(config.base))) != logs:
-            folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=folder)))
-        file = folder / "check.snapshot"
-        # Checks take turns at one name, so the next check replaces what a killed one has left.
+        if (roomy := roomy_folder(logs, Path(config.base))) != logs:
+            roomy = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=roomy)))
+        file = roomy / "check.snapshot"
+        # All checks use one file name, one after the other. So the next check replaces what a killed one has left.
         with (config.path(config.run) / "check.lock").open("a") as lock:
             progress.start("waiting for another check", None)
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -51,4 +51,4 @@ def _print_comparison(directory: str) -> None:
 
 
 if __name__ == "__main__":
-    _print_comparison(sys.argv[1])
+    main(sys.argv[1])

@@ -1,19 +1,13 @@
-"""`trilith process`: the single processes of this host, and their certificates."""
+"""Stops and starts single processes of this host, and refuses a stop that would make reads or writes fail."""
 
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-import click
-
-from api.cli.options import config_of, dir_option
-from api.cli.output import say
+from api.admin.action import UNOBSERVED, Observer
 from api.client.endpoint import find
 from api.client.http import Client, decode
-from api.host.sharing import certify_node
+from api.host.background import wait_until
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
-from cluster import identity
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, address, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.hosts import local_nodes_only
@@ -28,72 +22,10 @@ from metaraft.protocol.zones import Zones
 _START_S = 120.0  # as for `trilith up`
 _STATUS_S = 5.0  # timeout of the status request
 _SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
-_POLL_S = 0.05
 
 
-@click.command()
-@click.argument("name")
-@dir_option("the cluster")
-@click.option("--new", is_flag=True, help="For a disk that `trilith disk add` will add on another host.")
-@click.option("--renew", is_flag=True, help="Replace them; the running process uses them for new connections.")
-def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
-    """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
-    config = config_of(directory)
-    role = CHUNK_DAEMON if new else role_of(config.role(name))
-    folder = config.path(config.identity.tls)
-    if not (folder / "ca.pem").exists():
-        identity.make_ca(folder, config.cluster_id)
-        say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
-    made = renew or not (folder / f"{name}.pem").exists()
-    certify_node(config, name, role, renew=renew)
-    verb = "made" if made else "there already:"
-    click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
-    if role == "api":
-        click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
-    elif role == "api.steward":
-        click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
-
-
-_force = click.option("--force", is_flag=True, help="Even if writes or reads then fail.")
-
-
-@click.command()
-@click.argument("name")
-@_force
-@dir_option("the cluster")
-def stop(name: str, force: bool, directory: str | None) -> None:
-    """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
-    config = _config_with(name, directory)
-    _stop(config, name, force=force)
-    click.echo(f"{name} is stopped; `trilith process start {name}` starts it")
-
-
-@click.command()
-@click.argument("name")
-@dir_option("the cluster")
-def start(name: str, directory: str | None) -> None:
-    """Start the process NAME of this host, after `trilith process stop` or a repair."""
-    _start(config := _config_with(name, directory), name)
-    _check_drive(config, name)
-    click.echo(f"{name} runs")
-
-
-@click.command()
-@click.argument("name")
-@_force
-@dir_option("the cluster")
-def restart(name: str, force: bool, directory: str | None) -> None:
-    """Restart the process NAME of this host, with the programs that are installed now. Returns when it is ready."""
-    config = _config_with(name, directory)
-    _stop(config, name, force=force)
-    _start(config, name)
-    _check_drive(config, name)
-    click.echo(f"{name} runs again")
-
-
-def _config_with(name: str, directory: str | None) -> Config:
-    """Load the configuration. Raises Refused (NoSuchNode) unless the node belongs to this host."""
-    config = config_of(directory)
+def require_own_node(config: Config, name: str) -> Config:
+    """Return the configuration if the node belongs to this host. Otherwise raise Refused (NoSuchNode)."""
     here = [node.name for node in local_nodes_only(config).nodes]
     if name in here:
         return config
@@ -114,7 +46,9 @@ def _host_of(config: Config, name: str) -> str:
     return host_of(address(places[name], config.base)) if name in places else ""
 
 
-def _stop(config: Config, name: str, *, force: bool) -> None:
+def stop_process(config: Config, name: str, *, force: bool) -> None:
+    """Stop a process, and wait for its end. Without `force`, raises Refused (WouldStopWrites) if the cluster needs that
+    process. Raises Unavailable (NotRunning) without a supervisor, and (StillRunning) if the process does not end."""
     was_running = read_pid(_file(config, name, ".pid")) is not None
     if was_running and not force:
         _refuse_outage(config, name)
@@ -132,16 +66,17 @@ def _stop(config: Config, name: str, *, force: bool) -> None:
         raise Unavailable("StillRunning", f"{name} has not ended after {patience_s:.0f} s{why}")
 
 
-def _start(config: Config, name: str) -> None:
-    pid_file = _file(config, name, ".pid")
-    if read_pid(pid_file) is not None:
-        say(f"{name} runs already")
-        return
-    if not ask_to_start(Path(config.base, RUN_NAME), name):
+def start_process(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
+    """Start a process, and wait until it is ready. Raises Unavailable: NotRunning without a supervisor, NotReady if the
+    start fails, and DiskFailed if the drive of the process takes no writes."""
+    if read_pid(_file(config, name, ".pid")) is not None:
+        observer.note(f"{name} runs already")
+    elif not ask_to_start(Path(config.base, RUN_NAME), name):
         raise _not_supervised(config)
-    if not wait_until(_file(config, name, READY_SUFFIX).exists, _START_S):
+    elif not wait_until(_file(config, name, READY_SUFFIX).exists, _START_S):
         log = config.log_file(name)
         raise Unavailable("NotReady", f"{name} is not ready after {_START_S:.0f} s: {last_error(log) or f'see {log}'}")
+    _check_drive(config, name)
 
 
 def _check_drive(config: Config, name: str) -> None:
@@ -170,17 +105,6 @@ def _not_supervised(config: Config) -> Unavailable:
 
 def _file(config: Config, name: str, suffix: str) -> Path:
     return config.path(config.run) / f"{name}{suffix}"
-
-
-def wait_until(condition: Callable[[], bool], patience_s: float, pause_s: float = _POLL_S) -> bool:
-    """Poll the condition. Returns whether it was met in time. A freeze between two polls does not count."""
-    deadline = time.monotonic() + patience_s
-    while not condition():
-        if (left_s := deadline - time.monotonic()) < 0:
-            return False
-        time.sleep(pause_s)
-        deadline = time.monotonic() + left_s - pause_s
-    return True
 
 
 def _refuse_outage(config: Config, name: str) -> None:

@@ -1,16 +1,16 @@
-"""`trilith disk replace`: starts a chunk daemon on a new disk, which then replaces the old one.
+"""Starts a chunk daemon of this host on a new drive, whose disk then replaces the old one.
 
-The command formats an empty folder of this host as a disk. On another host, `python -P -m chunkd --prepare` does that.
+`api.admin.disks.replace` has the rules. A host with only chunk daemons formats its folder by `chunkd --prepare`
+instead.
 """
 
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
-import click
 import trio
 
-from api.admin.action import Admin
+from api.admin.action import UNOBSERVED, Admin, Observer
 from api.admin.disks.movement import leaving
 from api.admin.disks.replace import (
     Replacement,
@@ -21,10 +21,6 @@ from api.admin.disks.replace import (
     running_disk,
 )
 from api.admin.session import administer
-from api.cli.disks.requests import Printer, takes_printer
-from api.cli.grammar import Renamed
-from api.cli.options import config_of, dir_option, plan_option
-from api.cli.output import say
 from chunkd.prepare import prepare_replacement
 from cluster.config import ChunkdConfig, Config, refuse_missing
 from cluster.errors import Refused, Unavailable
@@ -44,24 +40,20 @@ APPEAR_S = 5.0
 POLL_S = 0.05
 
 
-@click.command(short_help="Replace a lost disk by a new one in the same place.")
-@click.argument("name")
-@dir_option()
-@click.option(
-    "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
-)
-@click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
-@plan_option
-@takes_printer
-def replace(
-    name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan: bool, printer: Printer
+def replace_disk(
+    config: Config,
+    name: str,
+    observer: Observer = UNOBSERVED,
+    *,
+    disk_id: str | None = None,
+    lose_chunks: bool = False,
+    plan: bool = False,
 ) -> None:
-    """Replace the disk NAME with a new, empty one.
+    """Start the daemon `name` on the drive that is mounted at its folder, and register that disk in place of the old.
 
-    Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
-    way, with all its chunks.
+    With `plan`, only describe that. Raises Refused: DiskInUse if the old disk still works, LastCopies if it has the
+    last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be formatted.
     """
-    config = config_of(directory)
     node = config.role(name)
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
@@ -79,10 +71,10 @@ def replace(
         return planned
 
     planned = administer(config, examine)
-    printer.warn(planned)
+    observer.warn(planned)
     if plan:
         for line in _describe(planned, config).splitlines():
-            printer.line(line)
+            observer.line(line)
         return
     if planned.found == planned.old.disk_id:
         if not started:
@@ -92,11 +84,11 @@ def replace(
                 f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
                 "and run this again",
             )
-        printer.line(f"{name} runs again, on the disk that it had")
+        observer.line(f"{name} runs again, on the disk that it had")
         return
     planned.refuse_risk(accepted=lose_chunks)  # before the folder is formatted
     if planned.risk is not None:
-        say(f"{describe_loss(planned.report)}; they are lost with it")
+        observer.note(f"{describe_loss(planned.report)}; they are lost with it")
     if planned.found is None:
         _prepare(config, node)
 
@@ -108,14 +100,14 @@ def replace(
         await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
         return found
 
-    printer.line(
+    observer.line(
         f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {planned.old.disk_id.hex()}"
     )
     left = planned.report.chunks - planned.report.missing
     if left:
         chunks = plural(left, "chunk")
-        say(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")
-        say("keep the old disk until that reports ok: the other replicas are verified as they are copied")
+        observer.note(f"{chunks} had a replica on the old one; the steward makes new ones, see {status(config.base)}")
+        observer.note("keep the old disk until that reports ok: the other replicas are verified as they are copied")
 
 
 def pid_file(config: Config, node: ChunkdConfig) -> Path:

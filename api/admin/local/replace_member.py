@@ -1,112 +1,40 @@
-"""`trilith member`: lists and changes the voters."""
+"""Replaces a metadata member with an empty successor while the cluster runs, and moves the leadership."""
 
+from collections.abc import Iterator
 from pathlib import Path
 
-import click
-
+from api.admin.action import UNOBSERVED, Observer
 from api.admin.session import operate_members
-from api.cli.grammar import Renamed, Verbs
-from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import confirm, print_json, say
-from api.client.progress import shown
 from api.host.sharing import certify_node
-from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress, refuse_missing
+from cluster.config import MEMBER, Config, MemberConfig, TcpAddress, refuse_missing
 from cluster.errors import Refused, Unavailable
 from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.sections import write_members
 from cluster.local.sudo import provide_drive
 from metaraft.members.folders import incarnation_of, prepare_successor
-from metaraft.members.operator import Member, Operator, member_of
+from metaraft.members.operator import Operator, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import Plan, make_note, noted, sole_command
 from metaraft.protocol.addresses import added_slot, dial_address, new_address, remembered, with_members
 from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import Membership, SlotAssignment, is_incarnation
 
-_FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
-"""Hidden aliases of options of `replace`."""
-
-
-@click.group(cls=Verbs, sources={"add": ".metadata.voters:add", "remove": ".metadata.voters:remove"})
-def member() -> None:
-    """Manage the metadata members, which form the quorum."""
-
-
-@member.command(name="list")
-@dir_option()
-@json_option
-def list_members(directory: str | None, as_json: bool) -> None:
-    """Show the voters, the leader, and the replication lag of each member."""
-    members = operate_members(config_of(directory), Operator.members)
-    if as_json:
-        print_json(members)
-        return
-    for one in members:
-        _print(one)
-
-
-def _member(config: Config, name: str) -> MemberConfig:
-    """The section of a member, also of one that was added on another host. Raises Refused (UnknownNode, WrongRole)."""
-    if added_slot(name) is not None and all(node.name != name for node in config.nodes):
-        operate_members(config, Operator.views)
-    return member_of(with_members(config, remembered(config)), name)
-
-
-def _print(member: Member) -> None:
-    lacks = "" if not member.lacks else f"  lacks {member.lacks}"
-    error = f"  {shown(member.error)}" if member.error else ""
-    click.echo(
-        f"{member.slot}  {member.name:<12} {member.state:<8} {member.role:<11} {member.incarnation[:12]:<12}  "
-        f"{shown(member.address)}{lacks}{error}"
-    )
-
-
-@member.command(name="move-leader")
-@click.argument("name")
-@dir_option()
-def move_leader(name: str, directory: str | None) -> None:
-    """Make member NAME the leader."""
-    config = config_of(directory)
-    slot = _member(config, name).slot
-
-    async def act(operator: Operator) -> None:
-        await operator.move(slot)
-        if (await operator.leader()).slot != slot:
-            raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
-
-    operate_members(config, act)
-    click.echo(f"{name} leads")
-
-
-@member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
-@click.argument("name")
-@click.option(
-    "--socket",
-    "address",
-    cls=Renamed,
-    formerly="--address",
-    default="",
-    metavar="tcp:HOST:PORT",
-    help="New address of the member.",
-)
-@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --socket.")
-@click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
-@dir_option()
-@yes_option
-def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
-    """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
-    change hosts.
-
-    To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
-    """
-    replace_member(config_of(directory), name, address, other_host=other_host, new_successor=new_successor, yes=yes)
-
 
 def replace_member(
-    config: Config, name: str, address: str, *, other_host: bool = False, new_successor: bool = False, yes: bool
+    config: Config,
+    name: str,
+    address: str = "",
+    observer: Observer = UNOBSERVED,
+    *,
+    other_host: bool = False,
+    new_successor: bool = False,
 ) -> None:
-    """Replace a member, or resume its replacement. The arguments are those of `trilith member replace`."""
+    """Replace a member, or resume its replacement. The successor gets `address`, if that is given.
+
+    With `other_host`, `prepare_member` creates the successor's folder there. `new_successor` abandons the successor of
+    an unfinished replacement. Raises Refused (LastMember, CostsQuorum) if the other members are too few.
+    """
     node = _member(config, name)
     if address:
         new_address(config, address)
@@ -123,11 +51,58 @@ def replace_member(
     if not other_host:
         provide_drive(config.path(node.directory))
     with sole_command(config, node):
-        _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)
+        _replace(config, node, address, observer, other_host=other_host, new_successor=new_successor)
+
+
+def prepare_member(config: Config, name: str, incarnation: str, listen: str = "") -> Path:
+    """Create and return the folder of a successor or a new member on this host. Raises Refused (NotSeated, MadeBefore)
+    unless the cluster waits for this incarnation."""
+    node = _member(config, name)
+    if not is_incarnation(incarnation):
+        raise Refused(
+            "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
+        )
+    if listen:
+        new_address(config, listen)
+    provide_drive(config.path(node.directory))
+
+    async def act(operator: Operator) -> SlotAssignment:
+        assigned = (await operator.leader()).in_force.assignments.get(node.slot)
+        if assigned is None:
+            raise _removed(node)
+        _require_expected(node, incarnation, assigned)
+        write_members(config.base, operator.config)
+        return assigned
+
+    with sole_command(config, node):
+        is_new = incarnation_of(config.path(node.directory)) != incarnation
+        if is_new and operate_members(config, act).joining and speaks_tcp(config):
+            certify_node(config, name, MEMBER)
+        prepare_successor(config, node, incarnation, listen=listen)
+    return config.path(node.directory)
+
+
+def move_leadership(config: Config, name: str) -> None:
+    """Make a member the leader. Raises Unavailable (NotMoved) if another member wins the election."""
+    slot = _member(config, name).slot
+
+    async def act(operator: Operator) -> None:
+        await operator.move(slot)
+        if (await operator.leader()).slot != slot:
+            raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
+
+    operate_members(config, act)
+
+
+def _member(config: Config, name: str) -> MemberConfig:
+    """The section of a member, also of one that was added on another host. Raises Refused (UnknownNode, WrongRole)."""
+    if added_slot(name) is not None and all(node.name != name for node in config.nodes):
+        operate_members(config, Operator.views)
+    return member_of(with_members(config, remembered(config)), name)
 
 
 def _replace(
-    config: Config, node: MemberConfig, *, address: str, other_host: bool, new_successor: bool, yes: bool
+    config: Config, node: MemberConfig, address: str, observer: Observer, *, other_host: bool, new_successor: bool
 ) -> None:
     found = noted(config, node)
     plan = None if new_successor else found
@@ -138,7 +113,7 @@ def _replace(
             f"`trilith member replace {node.name}{_options(plan)}`, or abandon its successor with --new-successor",
         )
 
-    async def look(operator: Operator) -> Membership:
+    async def read(operator: Operator) -> Membership:
         leader = await operator.leader()
         if node.slot not in leader.in_force.assignments:
             raise _removed(node)
@@ -147,15 +122,15 @@ def _replace(
         _require_quorum_without(leader.in_force, leader, node)
         return leader.in_force
 
-    membership = operate_members(config, look)
-    _print_plan(config, node, plan, plan.address if plan else address, other_host=other_host)
-    say(f"  {needed(membership, node)}")
+    membership = operate_members(config, read)
+    for line in _describe(config, node, plan, plan.address if plan else address, other_host=other_host):
+        observer.note(line)
+    observer.note(f"  {needed(membership, node)}")
     if new_successor and found is not None:
-        say(f"  the abandoned successor {found.successor} can no longer become a member either")
-    if not yes:
-        confirm()
+        observer.note(f"  the abandoned successor {found.successor} can no longer become a member either")
+    observer.confirm()
     made = plan or make_note(config, node, address=address, other_host=other_host)
-    operate_members(config, lambda operator: Replacement(operator, node, made, say).run())
+    operate_members(config, lambda operator: Replacement(operator, node, made, observer.note).run())
 
 
 def _options(plan: Plan) -> str:
@@ -188,15 +163,17 @@ def _require_quorum_without(membership: Membership, leader: MembersResponse, nod
         )
 
 
-def _print_plan(config: Config, node: MemberConfig, plan: Plan | None, address: str, *, other_host: bool) -> None:
-    say(f"{node.name} (slot {node.slot}) is {'being ' if plan else ''}replaced by a successor with an empty disk:")
-    say("  its present disk is excluded from the cluster from then on, even if it returns")
+def _describe(
+    config: Config, node: MemberConfig, plan: Plan | None, address: str, *, other_host: bool
+) -> Iterator[str]:
+    yield f"{node.name} (slot {node.slot}) is {'being ' if plan else ''}replaced by a successor with an empty disk:"
+    yield "  its present disk is excluded from the cluster from then on, even if it returns"
     if other_host:
-        say(f"  the successor runs on another host, at {address}; the folder here is not changed")
+        yield f"  the successor runs on another host, at {address}; the folder here is not changed"
     else:
-        say(f"  {folder_to_be(config.path(node.directory), begun=plan is not None)}")
+        yield f"  {folder_to_be(config.path(node.directory), begun=plan is not None)}"
         if address:
-            say(f"  the address of the successor is {address}")
+            yield f"  the address of the successor is {address}"
 
 
 def folder_to_be(folder: Path, *, begun: bool) -> str:
@@ -213,49 +190,6 @@ def needed(membership: Membership, node: MemberConfig) -> str:
     """How many of the other members must be available until the successor votes."""
     left = len(membership.voters - {node.slot})
     return f"until it has caught up and votes, {membership.majority} of the other {left} voters must be available"
-
-
-@member.command()
-@click.argument("name")
-@click.argument("incarnation")
-@click.option(
-    "--socket",
-    "listen",
-    cls=Renamed,
-    formerly="--listen",
-    default="",
-    metavar="tcp:HOST:PORT",
-    help="Its address, if not the one in cluster.toml.",
-)
-@dir_option()
-def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
-    """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
-    config = config_of(directory)
-    node = _member(config, name)
-    if not is_incarnation(incarnation):
-        raise Refused(
-            "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
-        )
-    if listen:
-        new_address(config, listen)
-    provide_drive(config.path(node.directory))
-
-    async def act(operator: Operator) -> SlotAssignment:
-        assigned = (await operator.leader()).in_force.assignments.get(node.slot)
-        if assigned is None:
-            raise _removed(node)
-        _require_expected(node, incarnation, assigned)
-        write_members(config.base, operator.config)
-        return assigned
-
-    with sole_command(config, node):
-        is_new = incarnation_of(config.path(node.directory)) != incarnation
-        if is_new and operate_members(config, act).joining and speaks_tcp(config):
-            certify_node(config, name, MEMBER)
-        prepare_successor(config, node, incarnation, listen=listen)
-    click.echo(
-        f"created {config.path(node.directory)}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
-    )
 
 
 def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:

@@ -1,55 +1,78 @@
-"""`trilith backup restore` for a full backup: verifies it, creates a cluster, starts that, and stores the content.
+"""Creates a cluster from a backup (docs/restore.md).
 
-The same command continues after a kill. Until the content is in place, the status names that command.
+For a full backup, the restore verifies the backup, creates and starts the cluster, and stores the content. Repeating it
+continues after a kill. A backup file has only the metadata, so the old disks are adopted afterwards.
 """
 
+import os
 import shlex
 import subprocess
-import sys
-import time
-from contextlib import redirect_stdout
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-import click
 import msgspec
 
-from api.admin.check.consistency import check_consistency
-from api.admin.check.text import SHOWN_MAX, name_of
+from api.admin.action import Observer
+from api.admin.check.consistency import Report, check_consistency
 from api.admin.session import administer
 from api.backup.destination import Destination, Run
-from api.backup.fill import fill_from
+from api.backup.fill import Filled, fill_from
 from api.backup.locks import Lock
 from api.backup.opening import canonical, open_destination, remove_abandoned_scratch
-from api.backup.verified import check_named_keys, say_lost_keys
+from api.backup.verified import (
+    Verified,
+    check_named_keys,
+    fetch_verified,
+    name_loss,
+    say_damage,
+    say_lost_keys,
+    verify_backup,
+    when,
+)
 from api.backup.verify import verify_content
-from api.cli.metadata.full_backup import fetch_verified, name_loss, say_damage, when
-from api.cli.output import meter, print_json, say
+from api.host.background import start_detached, stop_cluster, wait_until
 from api.host.foreground import READY_S
-from api.host.run import start_detached, stop_cluster
-from cluster.config import FILE_NAME, Config, Identity, load
+from api.host.spec import HostSpec
+from api.recovery.steps import adopt_disk
+from api.terminal import meter
+from chunkd.adopt import Adopted, look
+from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, load
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
-from cluster.exit_codes import CommandExit
+from cluster.host_files import COPY_FILE
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.api_processes import note_automatic
-from cluster.local.create import Origin, Shape, create
-from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.restored import Restored, Snapshot, note_restoring, restored_run, restoring_from
+from cluster.local.create import Origin, Shape, create, require_utf8_path
+from cluster.local.endpoints import ENDPOINTS_FILE
+from cluster.local.owner import act_as_owner
+from cluster.local.restored import Restored, Snapshot, note_restoring, read_restored, restored_run, restoring_from
+from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import unpack_setup
+from cluster.local.sudo import require_access
 from cluster.local.supervisor import RUN_NAME, live_config, locked
 from cluster.local.takeover import outer_folder
 from cluster.log import quiet
-from cluster.text import human_bytes, plural
-from cluster.work_folder import COPY_FILE, is_supervised, live_folder
+from cluster.text import human_bytes
+from cluster.work_folder import is_supervised, live_folder
 from metaraft.backup.backup_file import read_setup
+
+
+class RestoredContent(NamedTuple):
+    """What a restore has stored, and the check afterwards. It `is_whole` if every object has its content."""
+
+    run: str
+    filled: Filled
+    check: Report
+    is_whole: bool
 
 
 @dataclass(frozen=True)
 class FullRestore:
-    """The options of one restore from `source` into `folder`. The cluster of a server runs only during the restore, on
-    free ports."""
+    """The options of one restore from `source` into `folder`."""
 
     source: str
     folder: Path
@@ -61,10 +84,15 @@ class FullRestore:
     lose_chunks: bool
     lose_encrypted: bool
     hosts_first: bool
-    is_server: bool
+    observer: Observer
 
-    def run(self, *, as_json: bool) -> None:
-        """Ends the command with INCOMPLETE unless every object has its content."""
+    @contextmanager
+    def started(self) -> Iterator[Config]:
+        """Create the cluster unless an interrupted restore has, and start it. Call `fill` in this context.
+
+        The cluster of a server runs on free ports, and stops at the end of the context. Raises Refused (ClusterExists)
+        if the folder has another cluster, and Corrupt (BackupDamaged) if the backup lacks content.
+        """
         quiet()
         folder, where = self.folder, shlex.quote(str(self.folder))
         for parent in folder.parents:  # an earlier attempt began before the folder existed
@@ -73,7 +101,7 @@ class FullRestore:
             try:
                 self._create()
             except KeyboardInterrupt:
-                say("The restore is not finished. The same command continues it")
+                self.observer.note("The restore is not finished. The same command continues it")
                 raise
         run = restored_run(folder)
         if not restoring_from(folder):
@@ -83,24 +111,25 @@ class FullRestore:
             )
         if self.run_name not in (None, run):
             raise Refused("ClusterExists", f"{folder} has an unfinished restore of the run {run}")
-        # A server that runs by itself stays. Only `trilith server` writes that file.
-        stops = self.is_server and not (is_supervised(live_folder(folder)) and (folder / COPY_FILE).exists())
+        # If the operator has started `trilith server` meanwhile, that server keeps running.
+        stops = self.shape.is_server and not (is_supervised(live_folder(folder)) and (folder / COPY_FILE).exists())
         try:
-            _start(folder, {"port": 0, "admin_port": 0} if self.is_server else {})
-            if self.hosts_first:
-                say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
-                sys.exit(CommandExit.INCOMPLETE)
-            self._fill(live_config(folder), run, as_json=as_json)
+            port = 0 if self.shape.is_server else None
+            _start(HostSpec(folders=(folder,), port=port, admin_port=port))
+            yield live_config(folder)
         finally:
-            if stops:
-                with redirect_stdout(sys.stderr):
-                    stop_cluster(folder)
+            if stops and (ended := stop_cluster(folder)):
+                self.observer.note(ended)
             if restoring_from(live_folder(folder)):
-                goal = f"--server {self._volumes}" if self.is_server else where
-                say(f"The restore is not finished. This continues it: trilith backup restore {self._source} {goal}")
+                goal = f"--server {self._volumes}" if self.shape.is_server else where
+                command = f"trilith backup restore {self._source} {goal}"
+                self.observer.note(f"The restore is not finished. This continues it: {command}")
             elif stops:
-                say(f"Start the server with its usual options and variables: trilith server {self._volumes}")
-                say(f"Backups, replication, expiry and the freeing of space wait for: trilith resume --dir {where}")
+                self.observer.note(
+                    f"Start the server with its usual options and variables: trilith server {self._volumes}"
+                )
+                paused = "Backups, replication, expiry and the freeing of space"
+                self.observer.note(f"{paused} wait for: trilith resume --dir {where}")
 
     @property
     def _volumes(self) -> str:
@@ -127,15 +156,15 @@ class FullRestore:
             with locked(self.folder / RUN_NAME):
                 own_file = self.folder / Identity().cluster_key
                 if key_file is not None and own_file.exists() and read_cluster_keys(own_file) == destination.own_keys:
-                    write_cluster_keys(own_file, read_cluster_keys(key_file))  # it gains the run's former keys
+                    write_cluster_keys(own_file, read_cluster_keys(key_file))  # add the earlier keys that the run needs
                 note_restoring(self.folder, destination.name)
                 facts = Restored(msgspec.convert(found.snapshot, Snapshot, from_attributes=True), (), run.name)
                 origin = Origin(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
                 made = create(self.folder, self.shape, origin)
-                if self.is_server and len(made.chunkd) > 1:
+                if self.shape.is_server and len(made.chunkd) > 1:
                     note_automatic(made, len(made.api))
         say_lost_keys([key for key in found.access_keys if not key.opens])
-        say(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
+        self.observer.note(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
 
     def _require_room(self, run: Run) -> None:
         folders = [_existing(Path(disk)) for disk in self.shape.disks or (self.folder,)]
@@ -151,51 +180,77 @@ class FullRestore:
             advice = "Nothing was created. --run chooses another run, and --lose-chunks restores all other objects"
             raise Corrupt("BackupDamaged", f"{name_loss(verdict.lost)}. {advice}")
 
-    def _fill(self, config: Config, run: str, *, as_json: bool) -> None:
+    def fill(self, config: Config) -> RestoredContent:
+        """Store the content in the running cluster, and check it."""
+        run = restored_run(self.folder)
         with meter() as progress:
             filled = fill_from(config, self.source, self.key_file, progress)
         report = administer(config, partial(check_consistency, repair=True))
         is_whole = not (report.objects_missing or (report.missing and report.untraced))
         if is_whole or self.lose_chunks:
             note_restoring(Path(config.base), "")
-        if as_json:
-            print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
-        else:
-            which = "all" if is_whole else "not all"
-            click.echo(f"stored {human_bytes(filled.size)}; {which} objects have their content")
-            if not self.is_server:
-                click.echo(f"cluster {config.cluster_id} runs in {self.folder}: {read_endpoints(self.folder).object}")
-        for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
-            say(f"lost: {name_of(one)}")
-        if not is_whole:
-            say(f"{plural(report.objects_missing, 'object lacks', 'objects lack')} chunks; --lose-chunks accepts that")
-            sys.exit(CommandExit.INCOMPLETE)
-        if short := report.thin + report.under_replicated:
-            say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
-        if report.thin:
-            say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
-        if config.copies == 1 < len(config.chunkd) and not config.coded:
-            copies = min(3, len(config.chunkd))
-            commands = (
-                f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
+        return RestoredContent(run, filled, report, is_whole)
+
+
+def restore_file(
+    path: Path,
+    folder: Path,
+    shape: Shape,
+    key_file: Path | None,
+    credentials_file: Path | None,
+    *,
+    lose_encrypted: bool,
+) -> tuple[Config, Verified]:
+    """Create a cluster from a backup file. Raises Refused: ClusterExists if the folder has a cluster, and NoClusterKey
+    if the key file does not open the encrypted objects. Raises Corrupt if the file is damaged."""
+    with locked(folder / RUN_NAME):
+        if (folder / FILE_NAME).exists():
+            raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
+        found = verify_backup(path, key_file)
+        check_named_keys(found, key_file, may_lose=lose_encrypted)
+        snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
+        origin = Origin(
+            path, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
+        )
+        return create(folder, shape, origin), found
+
+
+def adopt_old_disk(
+    base: Path, folder: Path, name: str | None, owner: str | None
+) -> tuple[Config, ChunkdConfig, Adopted]:
+    """Give the disk in `folder` to the stopped, restored cluster in `base`. Raises Refused (UnknownDisk, OtherCluster)
+    unless the disk belongs to the cluster of the backup, or to the cluster with the id `owner`."""
+    folder = folder.resolve()
+    require_utf8_path(folder)
+    act_as_owner(base, starts=True)
+    refuse_outside_sandbox(base, folder)
+    require_access(folder, os.W_OK)
+    with locked(base / RUN_NAME):
+        config = load(base / FILE_NAME)
+        found = look(folder)
+        restored = read_restored(Path(config.base))
+        owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
+        if found.cluster_id not in owners and restored.find(found.disk_id) is None:
+            raise Refused("UnknownDisk", f"the restored metadata knows neither the disk in {folder} nor its cluster")
+        if found.cluster_id not in owners:
+            raise Refused(
+                "OtherCluster",
+                f"the disk in {folder} is cluster {found.cluster_id}'s, not {owners[0]}'s; if that cluster is to lose "
+                f"it: --from {found.cluster_id}",
             )
-            say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
-        if not self.is_server:
-            say(f"`trilith status {shlex.quote(str(self.folder))}` shows what the objects survive, and what is paused")
+        return config, *adopt_disk(config, folder, name)
 
 
 def _existing(folder: Path) -> Path:
     return next(one for one in (folder, *folder.parents) if one.is_dir())
 
 
-def _start(folder: Path, ports: dict[str, int]) -> None:
+def _start(spec: HostSpec) -> None:
     """Start the cluster unless it runs, and wait until it is ready. Raises Unavailable (NotReady)."""
     try:
         with suppress_refused("AlreadyRunning"):
-            start_detached(folder, ports)
+            start_detached(spec)
     except subprocess.CalledProcessError as exited:
         raise Unavailable("NotReady", f"the restored cluster does not start: {exited.output}") from None
-    deadline = time.monotonic() + READY_S
-    # A killed restore may have started it.
-    while not (live_folder(folder) / ENDPOINTS_FILE).exists() and time.monotonic() < deadline:
-        time.sleep(0.1)
+    # The supervisor of a killed restore may still be starting.
+    wait_until(lambda: os.path.exists(live_folder(spec.folder) / ENDPOINTS_FILE), READY_S, 0.1)

@@ -3,8 +3,8 @@
 from functools import partial
 from pathlib import Path
 
-from api.cli.output import say
 from api.client.progress import Meter, shown
+from api.terminal import say
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity

@@ -1,16 +1,19 @@
-"""`trilith member add` and `trilith member remove`: change the number of members while the cluster serves."""
+"""Adds and removes metadata members while the cluster serves, also as a part of the removal of a host."""
 
+import secrets
+from functools import partial
 from pathlib import Path
 
-import click
-
+from api.admin.action import UNOBSERVED, Admin, Observer
+from api.admin.hosts.places import publish_addresses, read_members
+from api.admin.hosts.removal_plan import RemovalPlan
+from api.admin.hosts.remove import apply_host_removal, plan_host_removal
 from api.admin.session import operate_members
-from api.cli.options import config_of, dir_option, yes_option
-from api.cli.output import confirm, say
+from api.data.nodes import Nodes
 from api.host.new_node import free_addresses
 from api.host.sharing import certify_node
-from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig
-from cluster.errors import Refused
+from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig, TcpAddress
+from cluster.errors import Refused, Unavailable
 from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host
 from cluster.local.sections import write_members
@@ -20,64 +23,29 @@ from metaraft.members.folders import incarnation_of
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note, noted, sole_command
-from metaraft.members.resize import next_name, promote_joining, remove_slot
+from metaraft.members.resize import add_learner, next_name, promote_joining, remove_slot, wait_caught_up
 from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members
-from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, Membership, RemoveSlot
+from metaraft.protocol.client import MetaClient
+from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Membership, RemoveSlot
 
 
-@click.command()
-@click.option("--socket", default="", metavar="tcp:HOST:PORT", help="Its address (default: a free one on this host).")
-@dir_option()
-def add(socket: str, directory: str | None) -> None:
-    """Add a member on this host. New members begin to vote in pairs: one voter becomes three, and three become five.
-
-    If the command was interrupted, run it again.
-    """
-    config = config_of(directory)
-    membership = read_membership(config)
+def add_next_member(config: Config, address: str, observer: Observer) -> str:
+    """Add a member on this host under the next free name, or resume an addition, and return the name. Without an
+    `address`, the member gets a free one."""
+    membership = operate_members(config, Operator.leader).in_force
     config = with_members(config, membership)
     name = _unfinished(config, membership) or next_name(config, membership)
     if speaks_tcp(config):
         certify_node(config, name, MEMBER)
-    add_member(config, name, socket or socket_here(config, name))
-    click.echo(f"{name} is a member")
+    listen, dial = (address, "") if address else free_addresses(config, name)
+    add_member(config, name, dial or listen, observer)
+    return name
 
 
-@click.command()
-@click.argument("name")
-@dir_option()
-@yes_option
-def remove(name: str, directory: str | None, yes: bool) -> None:
-    """Remove member NAME for good. Its folder is not deleted.
-
-    If the command was interrupted, run it again.
-    """
-    config = config_of(directory)
-    membership = read_membership(config)
-    node = _known(config, membership, name)
-    if node.slot in membership.assignments:
-        left = membership.changed(RemoveSlot(node.slot), 0)
-        say(f"{name} leaves the cluster, and cannot return; {len(left.assignments)} of the members remain")
-        if not yes:
-            confirm()
-    remove_member(config, name)
-    click.echo(f"{name} is removed")
-
-
-def read_membership(config: Config) -> Membership:
-    """The membership in force at the leader. Raises Unavailable (NoQuorum)."""
-    return operate_members(config, Operator.leader).in_force
-
-
-def socket_here(config: Config, name: str) -> str:
-    """A free address on this host for a member. Raises Refused (BadAddress, NoFreePorts)."""
-    listen, dial = free_addresses(config, name)
-    return dial or listen
-
-
-def add_member(config: Config, name: str, address: str) -> Config:
+def add_member(config: Config, name: str, address: str, observer: Observer = UNOBSERVED) -> Config:
     """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. Returns
-    the new configuration. Raises Refused (LevelTooLow, SlotTaken, TooManyMembers, ...), Unavailable."""
+    the new configuration. Raises Refused if the cluster cannot take this member (LevelTooLow, SlotTaken,
+    TooManyMembers), and Unavailable without a leader."""
     slot = added_slot(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
@@ -92,28 +60,75 @@ def add_member(config: Config, name: str, address: str) -> Config:
             _require_free(membership, node)
             plan = make_note(config, node, address=address, other_host=False)
         if plan is not None:
-            await Replacement(operator, node, plan, say).run()
-        say(describe_voters(operator.config, await promote_joining(operator)))
+            await Replacement(operator, node, plan, observer.note).run()
+        observer.note(describe_voters(operator.config, await promote_joining(operator)))
         return write_members(config.base, operator.config)
 
     with sole_command(config, node):
         return operate_members(config, act)
 
 
-def remove_member(config: Config, name: str) -> Config:
+def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> Config:
     """Remove a member, and end its process if it runs on this host. Returns the new configuration. Raises Refused
-    (LevelTooLow, UnknownNode, LastMember, CostsQuorum), Unavailable."""
+    (LevelTooLow, UnknownNode, LastMember, CostsQuorum), and Unavailable without a leader."""
+    membership = operate_members(config, Operator.leader).in_force
+    if (slot := _known(config, membership, name).slot) in membership.assignments:
+        left = len(membership.changed(RemoveSlot(slot), 0).assignments)
+        observer.note(f"{name} leaves the cluster, and cannot return; {left} of the members remain")
+        observer.confirm()
 
     async def act(operator: Operator) -> Config:
         node = _known(config, (await operator.leader()).in_force, name)
-        say(describe_voters(operator.config, await remove_slot(operator, node.slot)))
+        observer.note(describe_voters(operator.config, await remove_slot(operator, node.slot)))
         if (folder := config.path(node.directory)).exists():
-            say(f"the folder {folder} can be deleted")
+            observer.note(f"the folder {folder} can be deleted")
         return write_members(config.base, operator.config)
 
     changed = operate_members(config, act)
     ask_to_end(Path(config.base, RUN_NAME), name)
     return changed
+
+
+async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> RemovalPlan:
+    """Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed."""
+    admin, members = Admin(config, meta, nodes), await read_members(meta, config)
+    await publish_addresses(meta, config, await admin.space())
+    plan = await plan_host_removal(admin, host, members)
+    if plan.members:
+        await meta.require_level(RESIZE_LEVEL, "Removing a host with a member")
+    return plan
+
+
+async def remove_host(
+    config: Config, host: str, observer: Observer, meta: MetaClient, nodes: Nodes, *, lose_chunks: bool
+) -> bool:
+    """Move a host's data and members to other hosts, and return whether its keys are locked out."""
+    plan = await plan_removal_of_host(config, host, meta, nodes)  # the confirmation may have taken long
+    hand_over = partial(_hand_over, Operator(meta), observer)
+    return await apply_host_removal(Admin(config, meta, nodes), plan, hand_over, observer.note, lose_chunks=lose_chunks)
+
+
+async def _hand_over(operator: Operator, observer: Observer, name: str, place: TcpAddress | None) -> None:
+    """Remove a member, once its successor at `place` has caught up."""
+    slot = member_of(operator.config, name).slot
+    if place is not None:
+        membership = (await operator.leader()).in_force
+        successor = next((at for at, one in membership.assignments.items() if one.address == str(place)), None)
+        if successor is None:
+            if len(membership.assignments) >= SLOTS_MAX:  # the four others survive a failure meanwhile
+                membership = await remove_slot(operator, slot)
+            successor = added_slot(next_name(operator.config, membership))
+            assert successor is not None
+            await add_learner(operator, AddLearner(successor, secrets.token_hex(16), str(place)))
+        observer.note(f"copying the metadata to {place.host}")
+        if not await wait_caught_up(operator, successor):
+            await remove_slot(operator, successor)
+            raise Unavailable(
+                "NotStarted",
+                f"no new member has started at {place}; run `trilith member add` on that host, and then this again",
+            )
+    observer.note(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
+    write_members(operator.config.base, operator.config)
 
 
 def describe_voters(config: Config, membership: Membership) -> str:

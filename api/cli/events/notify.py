@@ -22,7 +22,7 @@ from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator, war
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.client.value_warnings import prefix_doubt, suffix_doubt
+from api.client.value_warnings import prefix_warning, suffix_warning
 from api.events.notifications.rules import is_supported
 from api.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
@@ -75,7 +75,7 @@ def notify(
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
                 say_signing_secret(entry)
-            warn(prefix_doubt(prefix) or suffix_doubt(suffix))
+            warn(prefix_warning(prefix) or suffix_warning(suffix))
             if entry.format != "minio":
                 _test(client, entry.name)
     if as_json:

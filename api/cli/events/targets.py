@@ -11,7 +11,7 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator, read_required
+from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator
 from api.cli.output import print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
@@ -22,7 +22,7 @@ from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, human_seconds, plural
-from cluster.typed_files import read_secret, read_text
+from cluster.typed_files import read_required, read_secret, read_text
 from metaraft.protocol.targets import LOSSES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name

@@ -1,1 +1,1 @@
-"""Commands for the hosts of a running cluster: inviting, joining, listing, replacing and removing them."""
+"""Commands that invite, join, list, replace and remove hosts. `api.host.joining` does the work of a join."""

@@ -12,7 +12,7 @@ from api.cli.shell.names import complete_name
 from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import shown
-from api.client.value_warnings import target_doubt
+from api.client.value_warnings import target_warning
 from api.native.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 
@@ -46,7 +46,7 @@ def mv(
     are refused until that ends.
     """
     old, new = names.parse(source), names.parse(target)
-    warn(target_doubt(new.key))
+    warn(target_warning(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
         raise click.UsageError(f"{source!r} names a folder; add --recursive")
     with client_of(directory, endpoint) as client:

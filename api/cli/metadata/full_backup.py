@@ -5,20 +5,19 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
 from api.admin.session import administer
 from api.backup.add import add_run
-from api.backup.destination import Destination, Loss, Run
+from api.backup.destination import Destination, Run
 from api.backup.locks import Lock
 from api.backup.mounts import is_beside_data
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.verified import Verified, verify_backup
-from api.backup.verify import Verdict, report_absence, report_damage, verify_content
+from api.backup.verified import Verified, fetch_verified, name_loss, say_damage, when
+from api.backup.verify import report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import confirm, meter, print_json, say, table
@@ -26,7 +25,6 @@ from api.client.progress import shown
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.identity import write_cluster_keys
 from cluster.linux import require_linux
 from cluster.local.owner import act_as_owner
 from cluster.log import quiet
@@ -135,15 +133,6 @@ def verify(
     return found
 
 
-def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | None, Verified]:
-    """Fetch and verify the backup file of a run. Also returns a file with the cluster keys for that run, if any."""
-    file, key_file = destination.scratch / "metadata", None
-    destination.fetch_metadata(run, file)
-    if (keys := destination.keys_of(run)) is not None:
-        write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
-    return file, key_file, verify_backup(file, key_file, destination.progress)
-
-
 @click.command(short_help="Remove runs of a full backup, and free their space.")
 @click.argument("text", metavar="DESTINATION")
 @click.argument("names", metavar="[RUN]...", nargs=-1)
@@ -198,25 +187,6 @@ def _forget(name: str, directory: str | None, cluster_ids: set[str]) -> None:
             administer(config, lambda admin: admin.meta.commit(ForgetBackup(name)), quiet=True)
     except TrilithError as error:
         say(f"warning: the cluster's status may still show the removed run as its last backup: {shown(error.message)}")
-
-
-def say_damage(verdict: Verdict) -> None:
-    for line in verdict.damaged:
-        say(f"damaged: {shown(line)}")
-
-
-def name_loss(loss: Loss) -> str:
-    """Print the lost objects, and return a summary."""
-    for one in loss.named:
-        which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
-        say(shown(f"lost: {one.bucket}/{one.key} {which}"))
-    if more := loss.objects - len(loss.named):
-        say(f"lost: {more} more")
-    return f"the backup lacks {plural(loss.chunks, 'chunk')} of {plural(loss.objects, 'object')}"
-
-
-def when(run: Run) -> str:
-    return datetime.fromtimestamp(run.metadata.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
 def _size(run: Run) -> str:

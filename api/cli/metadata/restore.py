@@ -1,8 +1,7 @@
 """`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/restore.md)."""
 
-import os
 import shlex
-from collections.abc import Sequence
+import sys
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,33 +10,34 @@ from typing import Any
 import click
 import msgspec
 
-from api.admin.local.restore import FullRestore
+from api.admin.check.text import SHOWN_MAX, name_of
+from api.admin.local.restore import FullRestore, RestoredContent, adopt_old_disk, restore_file
 from api.backup.opening import is_destination
-from api.backup.verified import Key, Verified, check_named_keys, say_lost_keys, verify_backup
+from api.backup.verified import Key, Verified, say_lost_keys
+from api.cli.local.host_options import (
+    address_option,
+    disk_option,
+    host_spec,
+    member_dir_option,
+    public_options,
+    shape_options,
+)
 from api.cli.metadata.full_backup import run_option
-from api.cli.options import dir_option, directory_argument, json_option, shape_options
-from api.cli.output import print_json
+from api.cli.options import dir_option, directory_argument, json_option
+from api.cli.output import print_json, say
+from api.cli.printer import Printer
 from api.client.endpoint import directory_of
 from api.client.progress import shown
-from api.host.first_start import disk_option, member_dir_option, public_options
 from api.host.owner import start_as_owner
-from api.host.run import address_option, new_shape
-from api.minio.server.folders import cluster_folders, expand, server_shape
-from api.recovery.steps import adopt_disk
-from chunkd.adopt import look
-from cluster.config import FILE_NAME, Config, Identity, load
-from cluster.errors import Refused
-from cluster.local.create import DRAFT_NAME, Origin, create, require_utf8_path
-from cluster.local.owner import act_as_owner
-from cluster.local.restored import Restored, Snapshot, read_restored
-from cluster.local.services import refuse_outside_sandbox
-from cluster.local.setup import unpack_setup
-from cluster.local.sudo import readable, require_access
-from cluster.local.supervisor import RUN_NAME, locked
-from cluster.local.takeover import has_cluster
-from cluster.text import plural
-from cluster.twin_files import disks_below
-from metaraft.backup.backup_file import read_setup
+from api.host.spec import HostSpec
+from api.minio.server.folders import folders_for_restore
+from cluster.config import Config, Identity
+from cluster.exit_codes import CommandExit
+from cluster.local.create import require_utf8_path
+from cluster.local.endpoints import read_endpoints
+from cluster.local.restored import Snapshot
+from cluster.local.sudo import readable
+from cluster.text import human_bytes, plural
 
 
 @click.command(short_help="Create a cluster from a full backup, or from a backup file.")
@@ -79,7 +79,7 @@ def restore(
     lose_chunks: bool,
     hosts_first: bool,
     as_json: bool,
-    **shape: Any,
+    **options: Any,
 ) -> None:
     """Create a cluster in DIRECTORY from a BACKUP.
 
@@ -93,23 +93,23 @@ def restore(
     """
     if further and not server:
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
-    if server and (hosts_first or any(value not in (None, ()) and value is not False for value in shape.values())):
+    if server and (hosts_first or any(value not in (None, ()) and value is not False for value in options.values())):
         raise click.UsageError("--server takes the layout from the folders, and `trilith server` has the other options")
-    volumes = _server_folders((directory, *further)) if server else []
+    volumes = folders_for_restore((directory, *further)) if server else []
     first = directory_of(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
     is_full = is_destination(file)
-    shape = start_as_owner(first, shape | ({"member_dir": tuple(map(str, volumes))} if server else {}))
+    spec = start_as_owner(host_spec(first, options | ({"member_dir": tuple(map(str, volumes))} if server else {})))
     cluster_key_file, credentials_file = readable(cluster_key_file), readable(credentials_file)
     own_key = folder / Identity().cluster_key
     key_file = cluster_key_file or (own_key if own_key.exists() else None)
     if is_full:
-        if hosts_first and not shape["address"]:
+        if hosts_first and not spec.address:
             raise click.UsageError("--hosts-first needs --address")
-        FullRestore(
+        full = FullRestore(
             source=file,
             folder=folder,
-            shape=server_shape({}, volumes) if server else replace(new_shape(shape), root_key=None),
+            shape=(HostSpec(folders=tuple(volumes), layout="server") if server else spec).shape(),
             key_file=key_file,
             credentials_file=credentials_file,
             run_name=run_name,
@@ -117,26 +117,24 @@ def restore(
             lose_chunks=lose_chunks,
             lose_encrypted=lose_encrypted,
             hosts_first=hosts_first,
-            is_server=server,
-        ).run(as_json=as_json)
+            observer=Printer(),
+        )
+        with full.started() as config:
+            if hosts_first:
+                where = shlex.quote(str(folder))
+                say(f"The cluster runs without its content. Let the other hosts join: trilith host add --dir {where}")
+                sys.exit(CommandExit.INCOMPLETE)
+            _print_content(config, folder, full.fill(config), is_server=server, as_json=as_json)
         return
     path = readable(Path(file))
     path.stat()  # a mistyped folder is reported as missing
-    if run_name or no_read or lose_chunks or hosts_first or server or shape["disks"]:
+    if run_name or no_read or lose_chunks or hosts_first or server or spec.disks:
         raise click.UsageError(
             "--run, --no-read, --lose-chunks, --hosts-first, --server and --disk are for a full backup"
         )
-    planned = replace(new_shape(shape), root_key=None, chunkds=shape["chunkds"] or 0)
-    with locked(folder / RUN_NAME):
-        if (folder / FILE_NAME).exists():
-            raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
-        found = verify_backup(path, key_file)
-        check_named_keys(found, key_file, may_lose=lose_encrypted)
-        snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
-        origin = Origin(
-            path, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
-        )
-        made = create(folder, planned, origin)
+    planned = replace(spec.shape(), chunkds=spec.chunkds or 0)
+    made, found = restore_file(path, folder, planned, key_file, credentials_file, lose_encrypted=lose_encrypted)
+    snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
     lost = [key for key in found.access_keys if not key.opens]
     if as_json:
         keys = [{"access_key": key.access_key, "user": key.user} for key in lost]
@@ -145,16 +143,31 @@ def restore(
         _print_restored(made, found, lost, folder)
 
 
-def _server_folders(words: Sequence[str]) -> list[Path]:
-    """The cluster's folder on each drive. Raises Refused (BadFolder, FolderNotEmpty)."""
-    folders = cluster_folders(expand(words))
-    for one in () if (folders[0] / FILE_NAME).exists() else folders:
-        require_utf8_path(one)
-        # An interrupted attempt has left disks, which the next one removes.
-        if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
-            advice = "Give empty folders, or run `trilith recover` on this one, which may have a newer state"
-            raise Refused("FolderNotEmpty", f"{one} has data of a cluster. Nothing was created. {advice}")
-    return folders
+def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_server: bool, as_json: bool) -> None:
+    """Print the result of a full restore. Exits with INCOMPLETE unless every object has its content."""
+    run, filled, report, is_whole = done
+    if as_json:
+        print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
+    else:
+        which = "all" if is_whole else "not all"
+        click.echo(f"stored {human_bytes(filled.size)}; {which} objects have their content")
+        if not is_server:
+            click.echo(f"cluster {config.cluster_id} runs in {folder}: {read_endpoints(folder).object}")
+    for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
+        say(f"lost: {name_of(one)}")
+    if not is_whole:
+        say(f"{plural(report.objects_missing, 'object lacks', 'objects lack')} chunks; --lose-chunks accepts that")
+        sys.exit(CommandExit.INCOMPLETE)
+    if short := report.thin + report.under_replicated:
+        say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
+    if report.thin:
+        say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
+    if config.copies == 1 < len(config.chunkd) and not config.coded:
+        copies = min(3, len(config.chunkd))
+        commands = f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
+        say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
+    if not is_server:
+        say(f"`trilith status {shlex.quote(str(folder))}` shows what the objects survive, and what is paused")
 
 
 def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:
@@ -177,26 +190,7 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
 @json_option
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
-    base = directory_of(directory)
-    folder = folder.resolve()
-    require_utf8_path(folder)
-    act_as_owner(base, starts=True)
-    refuse_outside_sandbox(base, folder)
-    require_access(folder, os.W_OK)
-    with locked(base / RUN_NAME):
-        config = load(base / FILE_NAME)
-        found = look(folder)
-        restored = read_restored(Path(config.base))
-        owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
-        if found.cluster_id not in owners and restored.find(found.disk_id) is None:
-            raise Refused("UnknownDisk", f"the restored metadata knows neither the disk in {folder} nor its cluster")
-        if found.cluster_id not in owners:
-            raise Refused(
-                "OtherCluster",
-                f"the disk in {folder} is cluster {found.cluster_id}'s, not {owners[0]}'s; if that cluster is to lose "
-                f"it: --from {found.cluster_id}",
-            )
-        node, done = adopt_disk(config, folder, name)
+    config, node, done = adopt_old_disk(directory_of(directory), folder, name, owner)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return

@@ -1,1 +1,1 @@
-"""`trilith server`, which takes the command line and the variables of `minio server`."""
+"""The commands that take MinIO's command lines: `trilith server`, and the `mc` of the image."""

@@ -30,7 +30,7 @@ from api.client.endpoint import Access
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.client.value_warnings import target_doubt
+from api.client.value_warnings import target_warning
 from cluster.errors import Refused
 
 type Direction = Literal["upload", "download", "inside"]
@@ -191,7 +191,7 @@ def _copy(
                 require_objects_below(client, names.parse(source))
         else:
             pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
-        warn(target_doubt(names.parse(target).key))
+        warn(target_warning(names.parse(target).key))
         require_encryption(client, names.parse(target).bucket)
         kept = KeptEncryption(client, names.parse(target).bucket)
         for origin, goal in pairs:

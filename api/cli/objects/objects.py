@@ -29,7 +29,7 @@ from api.client.http import Client
 from api.client.progress import shown
 from api.client.removal import removing
 from api.client.spellings import Spellings
-from api.client.value_warnings import target_doubt
+from api.client.value_warnings import target_warning
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
@@ -111,7 +111,7 @@ def upload(
             sent = headers | kept.headers(name if replaces and keeps else None)
             return multipart.put_file(access, client, file, name, progress, sent, options, notes.append)
 
-        warn(target_doubt(names.parse(target).key))
+        warn(target_warning(names.parse(target).key))
         require_encryption(client, names.parse(target).bucket)
         if source == "-":
             name = names.with_key(target)

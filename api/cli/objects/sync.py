@@ -38,7 +38,7 @@ from api.client.names import Name
 from api.client.progress import Meter, shown
 from api.client.removal import removing
 from api.client.spellings import folded
-from api.client.value_warnings import target_doubt
+from api.client.value_warnings import target_warning
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes
@@ -102,7 +102,7 @@ def sync(
     try:
         with Client(access) as client, meter(quiet=as_json) as progress:
             if uploads:
-                warn(target_doubt(names.parse(target).key))
+                warn(target_warning(names.parse(target).key))
                 upload(access, client, Path(source), names.parse(target), options, result, progress)
             else:
                 _download(client, names.parse(source), Path(target), options, result, progress)

@@ -14,7 +14,7 @@ import msgspec
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
-from api.client.value_warnings import has_placeholder, size_doubt
+from api.client.value_warnings import has_placeholder, size_warning
 from api.host.owner import prepare_folder
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
@@ -92,7 +92,9 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
         key = _known(config, key.strip())
         values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
     for key, value in values.items():
-        warn(f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_doubt(str(value)))
+        warn(
+            f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_warning(str(value))
+        )
     _change(config, values, no_wait=no_wait)
 
 

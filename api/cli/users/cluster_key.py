@@ -26,11 +26,11 @@ from api.client.progress import shown
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
 from api.host.sharing import Sharing
-from api.host_sync.items import CLUSTER_KEY
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from api.kms.registry import reseal_named_keys
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_loaded

@@ -2,24 +2,15 @@
 
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 from api.cli.options import operator_client
 from api.cli.output import say
 from api.client.endpoint import find
 from api.client.progress import shown
-from api.client.s3 import S3Client, reason_of, root_of
+from api.client.s3 import S3Client, call_iam, reason_of
 from api.s3.protocol import xml
 from cluster.errors import Refused
-
-_FORM = {"content-type": "application/x-www-form-urlencoded"}
-
-
-def call_iam(client: S3Client, action: str, **parameters: str) -> xml.Node:
-    """Call an action, and return the whole response."""
-    body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
-    answer = client.send("POST", "/", body, {}, _FORM).body()
-    return xml.parse(answer, root_of(answer))
 
 
 class Iam:

@@ -22,7 +22,7 @@ from api.cli.options import TEXT, Duration, config_of, dir_option, operator_clie
 from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.client.value_warnings import rights_doubt
+from api.client.value_warnings import rights_warning
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials
@@ -192,7 +192,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
     from api.host.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
-    from api.host_sync.items import ROOT_KEY
+    from cluster.host_files import ROOT_KEY
 
     sharing = Sharing(config)
     until_s = replace_root_secret(config, secret, lambda: sharing.spread(ROOT_KEY), revoke=revoke)
@@ -209,7 +209,7 @@ def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict
     if rights and not buckets:
         raise click.UsageError("--rights needs --bucket BUCKET[/PREFIX]: where they apply")
     for place in buckets:
-        warn(rights_doubt(place))
+        warn(rights_warning(place))
     if len(buckets) == 1 or len(rights) == 1:
         return {"buckets": buckets, "rights": [right for each in rights for right in each]}
     if len(buckets) != len(rights):

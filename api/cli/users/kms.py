@@ -9,14 +9,14 @@ from urllib.parse import quote
 import click
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, operator_client, reaches_operator, read_required, with_options, yes_option
+from api.cli.options import TEXT, operator_client, reaches_operator, with_options, yes_option
 from api.cli.output import confirm, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
 from api.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
 from cluster.text import plural
-from cluster.typed_files import read_secret, read_text
+from cluster.typed_files import read_required, read_secret, read_text
 
 _POLL_S = 0.5
 

@@ -1,57 +1,29 @@
-"""`trilith apply` and `trilith export`."""
+"""Applies a file at the operator port, and prints the changes. `trilith apply` and a starting host do that."""
 
 import difflib
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
-import click
-
-from api.cli.options import config_of, plan_option, reaches_operator
-from api.cli.output import print_json, say
-from api.cli.shell.names import complete_file
 from api.client.endpoint import Access
 from api.client.http import Client, decode
-from api.client.ports import find_operator
 from api.client.progress import shown
 from api.declarations.file.reading import read_declaration
-from api.declarations.file.writing import one_line, toml_of, with_secrets_in
-from api.declarations.schema import APPLY_S_MAX, SECRETS, Applied, Change, Exported
+from api.declarations.file.writing import one_line
+from api.declarations.schema import APPLY_S_MAX, SECRETS, Applied, Change
+from api.terminal import print_json, print_line, say
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 
 _TIMEOUT_S = APPLY_S_MAX + 30
 
 
-@click.command()
-@click.argument("file", shell_complete=complete_file)
-@plan_option
-@reaches_operator
-def apply(file: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Set up buckets, users, keys and targets from a TOML file.
-
-    The whole file is checked before anything is changed. What it does not name stays as it is, so the command deletes
-    no bucket, user or object, and can be repeated. It needs the root key.
-
-    \b
-    [bucket.photos]
-    versioning = true
-    [user.app]
-    rights = { photos = ["read", "write", "list"] }
-    [key.app-key]
-    user = "app"
-    secret = { env = "APP_SECRET" }
-    """
-    apply_file(file, lambda: find_operator(directory, endpoint), plan=plan, as_json=as_json)
-
-
 def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False, as_json: bool = False) -> None:
     """Read a file, apply it at the operator port, and print the outcome. Exits if the file is refused."""
     try:
         declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
-        with _client(find_port()) as client:
+        with patient_client(find_port()) as client:
             try:
                 applied = decode(client.send_json("POST", path, declaration), Applied)
             except KeyboardInterrupt:
@@ -69,7 +41,8 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
 
 
 @contextmanager
-def _client(access: Access) -> Iterator[Client]:
+def patient_client(access: Access) -> Iterator[Client]:
+    """A client of the operator port that waits as long as a declaration may take."""
     try:
         with Client(access, timeout_s=_TIMEOUT_S) as client:
             yield client
@@ -84,14 +57,14 @@ def _print(applied: Applied, *, plan: bool) -> None:
     for change in applied.changes:
         by_table.setdefault(f"{change.kind} {change.name}", []).append(change)
     for table, changes in by_table.items():
-        click.echo(shown(f"{'change' if changes[0].field else 'add'} {table}"))
+        print_line(shown(f"{'change' if changes[0].field else 'add'} {table}"))
         for line in (line for change in changes if change.field for line in _lines(change)):
-            click.echo(shown(f"  {line}"))
+            print_line(shown(f"  {line}"))
     for warning in applied.warnings:
         say(f"warning: {shown(warning)}")
     if applied.undeclared:
         say(f"note: the file does not name these, so they stay: {shown(', '.join(applied.undeclared))}")
-    click.echo(_summary(applied, plan=plan))
+    print_line(_summary(applied, plan=plan))
 
 
 def _summary(applied: Applied, *, plan: bool) -> str:
@@ -121,47 +94,3 @@ def _as_lines(value: Any) -> list[str]:
     if isinstance(value, list) and len(value) > 1 and isinstance(value[0], dict):
         return [one_line(rule) for rule in value]
     return [] if value is None else [one_line(value)]
-
-
-@click.command()
-@click.option(
-    "--secrets",
-    "folder",
-    type=click.Path(file_okay=False, path_type=Path),
-    metavar="FOLDER",
-    help="Write the secrets to files in this folder. Works only on a host of the cluster.",
-)
-@reaches_operator
-def export(folder: Path | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Print the buckets, users, keys and targets as a file for `trilith apply`.
-
-    The file has no secret and no object. It needs the root key.
-
-    \b
-    trilith export > site.toml
-    trilith export --secrets secrets > site.toml  for another cluster
-    """
-    if folder is None:
-        with _client(find_operator(directory, endpoint)) as client:
-            found = decode(client.call("GET", "/declaration"), Exported)
-    elif endpoint is not None:
-        raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
-    else:
-        found = _export_with_secrets(directory)
-        found.declaration = with_secrets_in(folder, found.declaration)
-    print_json(found) if as_json else click.echo(toml_of(found.declaration), nl=False)
-    for warning in found.warnings:
-        say(f"note: {shown(warning)}")
-
-
-def _export_with_secrets(directory: str | None) -> Exported:
-    from api.admin.session import operate  # these are slow to import
-    from api.declarations.export import export as read
-    from api.declarations.site import Site
-    from cluster.identity import read_cluster_keys, read_credentials
-    from cluster.sealing import Sealer
-
-    config = config_of(directory)
-    sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
-    root = read_credentials(config.path(config.identity.credentials)).account_id
-    return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root), with_secrets=True))

@@ -9,12 +9,12 @@ from typing import Any
 
 import msgspec
 
-from api.cli.options import read_required, warn
 from api.client.progress import shown
-from api.client.value_warnings import has_placeholder, prefix_doubt, rights_doubt, size_doubt, suffix_doubt
+from api.client.value_warnings import has_placeholder, prefix_warning, rights_warning, size_warning, suffix_warning
 from api.declarations.schema import SECRETS, Declaration, Source, Table, parse, refuse_problems
+from api.terminal import say
 from cluster.errors import Refused
-from cluster.typed_files import name_of, read_secret, read_text
+from cluster.typed_files import name_of, read_required, read_secret, read_text
 
 _SIGNING_IN = SECRETS | {"url", "login"}
 _PLACE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
@@ -46,36 +46,38 @@ def read_declaration(file: str) -> Declaration:
 
     declaration: Declaration = resolved(parse(values))
     refuse_problems(problems)
-    for doubt in _doubts(values):
-        warn(shown(doubt))
+    for warning in _warnings(values):
+        say(f"warning: {shown(warning)}")
     return declaration
 
 
-def _doubts(value: Any, *path: str) -> Iterator[str]:
+def _warnings(value: Any, *path: str) -> Iterator[str]:
     """Warnings about the values of a valid file."""
     if isinstance(value, dict):
         for name, inner in value.items():
-            yield from _doubts(name if path[2:] == ("rights",) else inner, *path, name)
+            yield from _warnings(name if path[2:] == ("rights",) else inner, *path, name)
     elif isinstance(value, list):
         for inner in value:
-            yield from _doubts(inner, *path)
-    elif path[2] not in SECRETS and (doubt := _doubt(str(value), path)):
-        yield f"{'.'.join(path)}: {doubt}"
+            yield from _warnings(inner, *path)
+    elif path[2] not in SECRETS and (warning := _warning(str(value), path)):
+        yield f"{'.'.join(path)}: {warning}"
 
 
-def _doubt(text: str, path: tuple[str, ...]) -> str:
+def _warning(text: str, path: tuple[str, ...]) -> str:
     if has_placeholder(text):
         return "it has a variable, which is not replaced"
     match path[2:]:
         case ("rights", _):
-            return rights_doubt(text)
+            return rights_warning(text)
         case ("lifecycle" | "replication" | "notification" | "inventory", "prefix"):
-            return prefix_doubt(text, path[1])
+            return prefix_warning(text, path[1])
         case ("notification", "suffix"):
-            return suffix_doubt(text)
+            return suffix_warning(text)
         case ("quota" | "limit_bytes" | "bandwidth",) | ("lifecycle", "larger_than" | "smaller_than"):
             return (
-                f"{text} has no unit, so it means bytes" if re.fullmatch("[1-9][0-9]{0,2}", text) else size_doubt(text)
+                f"{text} has no unit, so it means bytes"
+                if re.fullmatch("[1-9][0-9]{0,2}", text)
+                else size_warning(text)
             )
     return ""
 

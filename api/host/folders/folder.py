@@ -22,13 +22,14 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
 from cluster.disk import is_named, sync_directory
 from cluster.errors import Refused
+from cluster.host_files import COPY_FILE
 from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
 from cluster.volumes import depth_of, is_mount_point
-from cluster.work_folder import COPY_FILE, INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
+from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
 
 _NODE = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")

@@ -6,8 +6,6 @@
 """
 
 import math
-import subprocess
-import sys
 from collections import Counter
 from contextlib import suppress
 from typing import Any
@@ -15,10 +13,11 @@ from typing import Any
 import msgspec
 import trio
 
-from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client, decode
 from api.host.folders.folder_set import Finding, FolderSet
+from api.terminal import say
+from api.workers.tasks import ReplaceNode, run_task
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
@@ -216,9 +215,6 @@ class Care:
 
     async def _replace(self, child: Child) -> None:
         name, folder = child.name, self._folders.folder_of(child.name)
-        words = (
-            ("member", "replace", name, "--yes") if isinstance(child.node, MemberConfig) else ("disk", "replace", name)
-        )
         if not self._failures[name]:
             self._replacing[name] = (
                 "degraded",
@@ -226,19 +222,18 @@ class Care:
                 (),
             )
             self._supervisor.changed.set()
-        line = [sys.executable, "-P", "-m", "api.cli.main", *words, "--dir", self._config.base]
-        done = await trio.run_process(line, capture_stdout=True, stderr=subprocess.STDOUT, check=False)
-        now = trio.current_time()
-        if done.returncode == 0:
+        try:
+            await run_task(self._config, ReplaceNode(name))
+        except (TrilithError, OSError) as error:
+            self._failures[name] += 1
+            self._due[name] = trio.current_time() + RETRY.after(self._failures[name])
+            self._replacing[name] = ("degraded", f"{name} could not be made anew yet ({error})", ())
+        else:
             self._examined[name] = child.process
             del self._failures[name]
             self._replacing.pop(name, None)
-            self._due[name], self._replaced_at[name] = self._replaced_at.get(name, -math.inf) + REPLACED_S, now
-        else:
-            self._failures[name] += 1
-            self._due[name] = now + RETRY.after(self._failures[name])
-            cause = done.stdout.decode(errors="replace").strip().rpartition("\n")[2]
-            self._replacing[name] = ("degraded", f"{name} could not be made anew yet ({cause})", ())
+            self._due[name] = self._replaced_at.get(name, -math.inf) + REPLACED_S
+            self._replaced_at[name] = trio.current_time()
         self._supervisor.changed.set()
 
 

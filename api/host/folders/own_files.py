@@ -18,20 +18,21 @@ from api.host.folders.places import Place
 from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused
+from cluster.host_files import COPY_FILE, HOST_FILES
 from cluster.identity import Credentials
 from cluster.local.public import AUTHORITY, AUTHORITY_KEY, CERTIFICATE
 from cluster.local.settings import SHARED
 from cluster.local.setup import is_inside, named_files
 from cluster.sealing import ClusterKeys
 from cluster.text import decode_json, decode_text
-from cluster.work_folder import COPY_FILE, own_names
+from cluster.work_folder import own_names
 
 type Files = dict[str, bytes]
 """Contents by relative path. A symbolic link stays a link, because it may keep a key off the drives on purpose."""
 
 KEYS = CLUSTER_KEY, ROOT_KEY = Identity().cluster_key, Identity().credentials
 
-_NEVER_DELETED = (FILE_NAME, *KEYS, "recipient.secret", "variables.applied", "restored.json")
+_NEEDED = {one.name for one in HOST_FILES if one.is_needed}
 _LINK = b"\0link:"
 _CHECKSUM_BYTES = 32
 
@@ -165,7 +166,7 @@ def keys_in(content: bytes) -> set[bytes]:
 
 
 def _is_needed(name: str) -> bool:
-    return name.startswith("tls/") or name in _NEVER_DELETED
+    return name.startswith("tls/") or name in _NEEDED
 
 
 def _is_key(name: str, content: bytes) -> bool:

@@ -14,13 +14,13 @@ import trio
 
 from api.admin import action
 from api.admin.hosts.places import hosts_of_disks, read_members
-from api.cli.output import say
 from api.data.nodes import Nodes
 from api.host.joining.invite import follow, new_invitation, only_invitation
 from api.host.joining.newcomer import printing_errors, run_step
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
 from api.host.joining.protocol import GetNewcomer, Join, Joined, Noted, Request, Response
 from api.host_sync.registration import read_registry, require_authority
+from api.terminal import say
 from cluster.backoff import Backoff
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable

@@ -1,43 +1,34 @@
-"""`trilith autojoin`: runs one of several hosts that form a cluster automatically, for example in containers.
+"""Runs a host of `trilith autojoin`: one of several hosts that form a cluster automatically, for example in containers.
 
-The hosts authenticate each other by a shared secret (`api.host.joining.shared_secret`). A host first becomes part of the
-cluster (`api.host.joining.newcomer`), and then lets others join (`api.host.joining.admission`). The supervisor of
-`trilith up` runs as a child process, so it never has the CA's key, which this process uses for invitations.
+The hosts authenticate each other by a shared secret (`shared_secret`). A host first becomes part of the cluster
+(`newcomer`), and then lets others join (`admission`). The supervisor runs as a child process, so it never has the CA's
+key, which this process uses for invitations.
 """
 
-import os
 import signal
-import sys
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
+from copy import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any
 
-import click
 import trio
 
 from api.admin import action
-from api.cli.declarations.at_start import VARIABLE, apply_at_start, apply_option
-from api.cli.grammar import Renamed
-from api.cli.options import directory_argument
-from api.cli.output import say, unwrap_interrupt
-from api.client.endpoint import directory_of
-from api.host.first_start import disk_option, public_options, root_key_option, take_public_access
 from api.host.joining.admission import admit_newcomers, read_known_hosts
 from api.host.joining.newcomer import Arrival, run_step
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
 from api.host.joining.settings import apply_settings
-from api.host.joining.shared_secret import read_secret
-from api.host.owner import start_as_owner
-from api.host.run import supervisor_command
-from api.host.waiting_port import WaitingPort
+from api.host.run import apply_at_start
+from api.host.spec import HostSpec
+from api.host.waiting_port import serve_waiting
+from api.server.sockets import bind
+from api.terminal import say, unwrap_interrupt
 from cluster import log
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import speaks_tcp
-from cluster.installed import restarting_if_replaced
-from cluster.linux import require_linux
 from cluster.local.create import Shape
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
@@ -53,93 +44,47 @@ from cluster.work_folder import live_folder
 _POLL_S = 0.1
 
 
-@click.command()
-@directory_argument()
-@click.option(
-    "--hosts",
-    envvar="TRILITH_HOSTS",
-    required=True,
-    help="Names or addresses of all hosts, with commas (or TRILITH_HOSTS). A value with a / is a file with them, which "
-    "may grow.",
-)
-@click.option(
-    "--secret-file",
-    envvar="TRILITH_SECRET_FILE",
-    required=True,
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="File with a secret of at least 32 characters, the same on all hosts (or TRILITH_SECRET_FILE).",
-)
-@click.option(
-    "--settings",
-    envvar="TRILITH_SETTINGS",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
-    "TRILITH_SETTINGS). The host keeps its HTTPS settings unless the file names them.",
-)
-@apply_option
-@disk_option
-@root_key_option
-@public_options
-@click.option(
-    "--s3-listen",
-    "listen",
-    cls=Renamed,
-    formerly="--listen",
-    metavar="ADDRESS",
-    help="Address of the object port (default 127.0.0.1).",
-)
-@click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
-@click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
-@restarting_if_replaced()
-def host(
-    directory: str | None,
-    hosts: str,
-    secret_file: Path,
-    settings: Path | None,
-    apply_file: str | None,
-    listen: str | None,
-    admin_listen: str | None,
-    insecure_listen: bool,
-    **first_start: Any,
-) -> None:
-    """Run this host of a cluster that its hosts form by themselves, with its files in DIRECTORY (default ./data), until
-    Ctrl-C.
-
-    All hosts run this command with the same list and the same secret. They create a cluster when all of them are empty.
-    A host that is added to the list, or has lost its folder, joins by itself.
-    """
-    require_linux()
-    read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
-    read_secret(secret_file)
-    if apply_file:
-        from api.declarations.file.reading import read_declaration  # slow to import
-
-        read_declaration(apply_file)
-    os.environ.pop(VARIABLE, None)  # the supervisor would apply the file before the other hosts have joined
+def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
+    """Run one of the `hosts` until a signal, and return the supervisor's exit code. `settings` is the file of
+    `apply_settings`. Raises Refused if the folder has other data, or if the list or the settings are not valid."""
     pass_on_hosts(hosts)
-    take_public_access(dict(first_start))
-    folder = directory_of(directory)
-    first_start = start_as_owner(folder, first_start | {"secret": secret_file, "settings": settings}, serves=True)
-    secret_file, settings = first_start.pop("secret"), first_start.pop("settings")
-    shape: dict[str, Any] = {
-        "listen": listen or None,
-        "admin_listen": admin_listen or None,
-        "insecure_listen": insecure_listen,
-    }
-    refuse_minio_data([folder, *first_start["disks"]])
-    _refuse_cluster_of_one_machine(folder, hosts)
+    refuse_minio_data([spec.folder, *spec.disks])
+    _refuse_cluster_of_one_machine(spec.folder, hosts)
     log.quiet()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # so that threads can lock the folder
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
-    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
-        sys.exit(trio.run(_run_host, folder.resolve(), hosts, secret_file, first_start, shape, settings, apply_file))
+    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this process
+        return trio.run(_run_host, replace(spec, folders=(spec.folder.resolve(),)), hosts, secret_file, settings)
+    return 0
+
+
+class WaitingPort:
+    """Shows why this host waits: to probes and clients on the object port, in the log, and through `on_reason`."""
+
+    def __init__(self) -> None:
+        self._reason = "this host is starting"
+        self.on_reason: Callable[[str], None] = lambda _reason: None
+
+    def report(self, reason: str) -> None:
+        """Set the reason, and print it if it is new."""
+        if reason != self._reason:
+            self.on_reason(reason)
+            say(reason)
+        self._reason = reason
+
+    async def run(self, listen: str) -> None:
+        """Serve until cancelled."""
+        with suppress(Refused):  # the supervisor reports a port that cannot be opened
+            bound = bind(listen, shared=True)  # so the supervisor can reserve the port while closed connections linger
+            await serve_waiting(bound, lambda: self._reason, 1)
 
 
 def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
-    """Such a cluster would serve other objects than the other hosts do. Raises Refused (ClusterExists)."""
-    with suppress_refused("BadConfig"):  # the supervisor reports that
+    """Raises Refused (ClusterExists) if the folder has a cluster that no other host can reach. This host would serve
+    other objects than the other hosts do."""
+    with suppress_refused("BadConfig"):  # the supervisor reports a configuration that is not valid
         if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not speaks_tcp(load(folder / FILE_NAME)):
             raise Refused(
                 "ClusterExists",
@@ -153,24 +98,16 @@ def _interrupt(*_: object) -> None:
     signal.raise_signal(signal.SIGINT)
 
 
-async def _run_host(
-    folder: Path,
-    hosts: str,
-    secret_file: Path,
-    first_start: dict[str, Any],
-    shape: dict[str, Any],
-    settings: Path | None,
-    apply_file: str | None,
-) -> int:
+async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
     """Returns the supervisor's exit code. On cancellation, terminates the supervisor and waits for it to exit."""
-    port, joined = WaitingPort(), trio.Event()
+    folder, port, joined = spec.folder, WaitingPort(), trio.Event()
     async with open_tasks() as nursery:
         async with open_tasks() as waiting, AsyncExitStack() as marked:
             if not (folder / FILE_NAME).exists():
                 port.on_reason = marked.enter_context(marked_as_waiting(folder))
-            waiting.start_soon(port.run, join_listen(shape["listen"] or Shape.listen, Shape.port))
+            waiting.start_soon(port.run, join_listen(spec.listen or Shape.listen, Shape.port))
             peers = Peers(hosts, await _own_name(hosts, port), secret_file)
-            arrival = Arrival(folder, peers, first_start, port.report)
+            arrival = Arrival(spec, peers, port.report)
             if (folder / JOINING_FILE).exists() or not (folder / FILE_NAME).exists():
                 nursery.start_soon(arrival.announce, joined)
                 await arrival.obtain_files()
@@ -178,7 +115,8 @@ async def _run_host(
         if settings is not None:
             apply_settings(folder, settings)
         is_joining = (folder / JOINING_FILE).exists()
-        line = supervisor_command(folder, shape | {"disks": () if is_joining else first_start["disks"]})
+        # A host that has joined has the cluster's public URL. The file is applied only when all hosts have joined.
+        line = replace(spec, disks=() if is_joining else spec.disks, public=None, apply_file=None).command()
         run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
         supervisor: trio.Process = await nursery.start(run)
 
@@ -188,8 +126,8 @@ async def _run_host(
             if is_joining:
                 await arrival.complete()
             joined.set()
-            if apply_file:
-                nursery.start_soon(_apply_when_complete, folder, peers, apply_file)
+            if spec.apply_file:
+                nursery.start_soon(_apply_when_complete, folder, peers, spec.apply_file)
             await admit_newcomers(folder, peers)
 
         nursery.start_soon(take_part)
@@ -202,7 +140,7 @@ async def _own_name(hosts: str, port: WaitingPort) -> str:
     """The name of this host in the list. Waits until one of the names is this host. Raises Refused (BadHosts)."""
 
     def find(names: list[str]) -> str:
-        """The host's own name comes first, because DNS may still have old addresses."""
+        """A match of the host name wins over a match of an address, because DNS may still have old addresses."""
         return next(chain(filter(is_named, names), filter(is_this_host, names)), "")
 
     while not (found := await run_step(find, names := read_hosts(hosts))):

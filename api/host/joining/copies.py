@@ -5,11 +5,11 @@ The number of folders has decided the copies of such a cluster. In any other clu
 
 from api.admin.action import Admin
 from api.admin.session import administer
-from api.cli.output import say
 from api.data.coding.bucket_schemes import buckets_by_scheme
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
 from api.host_sync.items import SETTING
+from api.terminal import say
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
 from metaraft.protocol.commands.buckets import SetScheme
@@ -21,7 +21,7 @@ BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --c
 
 def gains_copies(config: Config) -> bool:
     """Whether the cluster gets more copies with its third host."""
-    return config.s3.like_minio and config.copies < COPIES
+    return config.is_server and config.copies < COPIES
 
 
 def raise_copies(config: Config) -> None:

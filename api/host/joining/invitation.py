@@ -43,12 +43,13 @@ from api.host.joining.protocol import (
     Request,
     Response,
 )
-from api.host_sync.items import CERTIFICATE, read_item
+from api.host_sync.items import read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import apply_shared, own_recipient, share
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused
+from cluster.host_files import CERTIFICATE
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local import public

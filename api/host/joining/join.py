@@ -1,8 +1,8 @@
-"""`trilith join`: makes this host part of a running cluster.
+"""Makes this host part of a running cluster, for `trilith join` and `trilith autojoin`.
 
-Steps, each of which can be repeated:
+Each of these steps can be repeated:
 
-0. If the cluster was recovered from the one that this host belonged to, stop that one and set its files aside.
+0. If the cluster was recovered from the one that this host belonged to, stop the old one and set its files aside.
 1. Get the certificates, keys and configuration from the inviting host, and store them in `joining.json`. The later
    steps do not need the invitation.
 2. Write the files of this host; cluster.toml comes last.
@@ -17,35 +17,29 @@ import re
 import socket
 import ssl
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from io import StringIO
 from pathlib import Path
 
-import click
 import msgspec
 import trio
 
 from api.admin.hosts.places import MemberPlace, describe_survival, read_members
-from api.admin.local.add_disk import add_daemon, discard_option
+from api.admin.local.disks import NewDisk, add_daemon, change_disk
 from api.admin.local.replace_member import replace_member
 from api.admin.local.voters import add_member
+from api.admin.schema import DiskRemoval
 from api.admin.session import operate
-from api.cli.disks.remove import remove_daemon
-from api.cli.grammar import Renamed
-from api.cli.options import apis_option, directory_argument
-from api.cli.output import say
-from api.client.endpoint import directory_of
-from api.host.first_start import disk_option, public_endpoint
+from api.host.background import start_detached
+from api.host.first_start import public_endpoint
 from api.host.joining.exchange import connected
 from api.host.joining.invite import follow_members
-from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Token
 from api.host.joining.returning import check_returning, leave_old_cluster
-from api.host.owner import start_as_owner
-from api.host.run import start_detached
+from api.host.spec import HostSpec
+from api.terminal import say
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
@@ -53,7 +47,6 @@ from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
-from cluster.linux import require_linux
 from cluster.local.api_processes import default_apis, note_automatic
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
@@ -61,7 +54,6 @@ from cluster.local.hints import status
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
 from cluster.local.supervisor import live_config, supervisor_pid, wait_until_stored
-from cluster.local.takeover import refuse_minio_data
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.twin_files import has_format
@@ -73,7 +65,6 @@ RETRIED_S = 600.0
 
 _WRITTEN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
-_STDIN = "-"
 _PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
 """Refusals that are worth a retry: another member is catching up, or another command has not ended yet."""
 
@@ -81,8 +72,8 @@ _ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
 
 class State(msgspec.Struct, frozen=True):
-    """An unfinished join. `keys`: private and public keys (PEM) by role. `disks`: the folders that were given.
-    `disk_ids`: the ids of those that return with their chunks."""
+    """An unfinished join. `keys` has a private and a public key (PEM) for each role. `disks` has the given folders, and
+    `disk_ids` has the id of each folder that returns with its chunks."""
 
     keys: dict[str, tuple[str, str]]
     address: str = ""
@@ -96,47 +87,6 @@ class State(msgspec.Struct, frozen=True):
         return f"State({self.address!r}, [hidden])"
 
 
-@click.command()
-@click.argument("token")
-@directory_argument()
-@click.option(
-    "--address",
-    cls=Renamed,
-    formerly="--listen",
-    help="Where other hosts reach this one (default: as it reaches them).",
-)
-@disk_option
-@click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
-@apis_option
-@discard_option
-def join(
-    token: str,
-    directory: str | None,
-    address: str | None,
-    disks: tuple[str, ...],
-    zone: str | None,
-    apis: int | None,
-    discard_newer: bool,
-) -> None:
-    """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
-    (default ./data).
-
-    After a recovery, and in place of a lost host, --disk also takes the old disks with their data.
-
-    If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
-    see command lines.
-    """
-    require_linux()
-    known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    start_as_owner(folder := directory_of(directory).resolve(), {"disks": disks})
-    refuse_minio_data([folder, *disks])
-    write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
-    say("starting the processes of this host")
-    _retried(partial(_start_supervisor, folder))
-    if not complete_join(known, folder, apis):
-        sys.exit(CommandExit.INCOMPLETE)
-
-
 def write_host(
     token: Token,
     folder: Path,
@@ -147,7 +97,7 @@ def write_host(
     apis: int | None = None,
     discard_newer: bool = False,
 ) -> None:
-    """Get a grant unless an interrupted join has one, and write the files of this host. `folder` has no links."""
+    """Get a grant unless an interrupted join has one, and write the files of this host. `folder` is a resolved path."""
     require_utf8_path(folder)
     refuse_unfinished_recovery(folder)
     state = _read_state(folder)
@@ -160,8 +110,14 @@ def write_host(
     _write_files(folder, state, state.grant)
 
 
-def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
-    """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
+def start_supervisor(folder: Path) -> None:
+    """Start this host in the background, and repeat a start that fails for a passing reason."""
+    _retried(partial(_start_supervisor, folder))
+
+
+def complete_join(token: Token, folder: Path, apis: int | None = None, announce: Callable[[str], None] = say) -> bool:
+    """Add the disks and members of this host, whose supervisor runs. `announce` gets the sentence with the result.
+    Returns whether all processes run."""
     state = _read_state(folder)
     assert state is not None
     assert state.grant is not None
@@ -171,7 +127,7 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
         _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
     if added := state.grant.new_member:
         say(f"adding the metadata member {added}")
-        _retried(partial(_run, add_member, folder, added, str(TcpAddress(state.address, state.ports[1]))))
+        _retried(lambda: add_member(live_config(folder), added, str(TcpAddress(state.address, state.ports[1]))))
     for chunkd in state.grant.removed:
         _remove(folder, chunkd)
     config = live_config(folder)
@@ -183,7 +139,7 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
         trio.run(_report, token, state.address)
     failed = _failed_services(config)
     names = ", ".join(sorted(state.grant.certificates.keys() - failed))
-    click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
+    announce(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
     if failed:
         say("\n".join(failed.values()))
     elif endpoint := public_endpoint(config, state.address):
@@ -220,8 +176,8 @@ def _forget_state(folder: Path) -> None:
 
 
 def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
-    """Check the folder and the disks, and store a state with keys. Raises Refused (FolderNotEmpty, DiskNotEmpty), and
-    as `check_returning`."""
+    """Check the folder and the disks, and store a state with keys. Raises Refused if the folder or a disk has
+    data that does not belong to the inviting cluster (FolderNotEmpty, DiskNotEmpty, ClusterExists)."""
     disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
     used = [disk for disk in disks if has_format(disk)]
     new = [disk for disk in disks if disk not in used]
@@ -258,8 +214,8 @@ def _store(folder: Path, state: State) -> State:
 
 
 def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None, apis: int) -> State:
-    """Request a grant from the inviting host, and store it. Raises the errors of `connected` and
-    `Connection.request`."""
+    """Request a grant from the inviting host, and store it. Raises Unavailable if the invitation does not respond,
+    and Refused if it rejects this host."""
     public = {role: key for role, (_, key) in state.keys.items()}
     disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
 
@@ -326,15 +282,18 @@ def _add_disks(folder: Path, state: State, grant: Grant) -> None:
         say(f"adding its disk, {name}")
         if disk in state.disk_ids and read_format(Path(disk)).cluster_id != cluster_id:
             adopt(Path(disk), cluster_id)
-        add = partial(add_daemon, directory=disk, is_admitted=True)
-        _retried(partial(_run, add, folder, name, str(TcpAddress(state.address, port)), state.zone))
+        _add_disk(folder, NewDisk(name, disk, state.zone, listen=str(TcpAddress(state.address, port))))
+
+
+def _add_disk(folder: Path, new: NewDisk) -> None:
+    _retried(lambda: add_daemon(live_config(folder), new, is_admitted=True))
 
 
 def _start_supervisor(folder: Path) -> None:
     """Start the supervisor unless it is running. If the supervisor exits, raise the error that it printed."""
     try:
         if supervisor_pid(folder) is None:
-            start_detached(folder, {})
+            start_detached(HostSpec(folders=(folder,)))
     except subprocess.CalledProcessError as exited:
         found = _ERROR.search(exited.output)
         code, message = found.groups() if found else ("Failed", exited.output)
@@ -346,7 +305,7 @@ def _remove(folder: Path, chunkd: str) -> None:
     """Remove the disk of a lost host, unless the disk has the last replica of a chunk."""
     say(f"removing {chunkd} of the lost host")
     try:
-        _retried(partial(_run, remove_daemon, folder, chunkd))
+        _retried(lambda: change_disk(live_config(folder), chunkd, DiskRemoval()))
     except Refused as error:
         say(f"{chunkd} stays part of the cluster: {error.message}")
 
@@ -368,15 +327,16 @@ def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
         if str(member.address) != node.listen:
             say(f"{name} has moved to {member.address} meanwhile, and stays there")
             return
-    _run(partial(replace_member, yes=True), folder, name, str(place))
+    replace_member(live_config(folder), name, str(place))
 
 
-def _retried(step: Callable[[], None]) -> None:
+def _retried(step: Callable[[], object]) -> None:
     """Retry a step while it fails with a transient error, for at most `RETRIED_S`. Raises the step's last error."""
     deadline, reported = time.monotonic() + RETRIED_S, ""
     while True:
         try:
-            return step()
+            step()
+            return
         except TrilithError as error:
             if time.monotonic() > deadline or (isinstance(error, Refused) and error.code not in _PASSING):
                 raise
@@ -384,10 +344,3 @@ def _retried(step: Callable[[], None]) -> None:
                 reported = error.message
                 say(f"{error.message}; trying again")
         time.sleep(_RETRY_S)
-
-
-def _run[*Arguments](step: Callable[[Config, *Arguments], object], folder: Path, *arguments: *Arguments) -> None:
-    """Run the function of another command with the current configuration. Its output is discarded, because it is
-    advice for somebody who typed that command."""
-    with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-        step(live_config(folder), *arguments)

@@ -6,17 +6,19 @@ first announces that it is joining, and then checks that no other newcomer has a
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from copy import replace
 from itertools import count
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 import trio
 
-from api.cli.output import print_error
+from api.host.first_start import create_cluster, means_address
 from api.host.joining.join import complete_join, is_admitted, write_host
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, why_not_founder
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
-from api.host.run import create_cluster
+from api.host.spec import HostSpec
+from api.terminal import print_error, say
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable
@@ -29,15 +31,14 @@ _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
 
 
 class Arrival:
-    """The way of one newcomer into the cluster. `report` gets what the host waits for. `first_start` has the options
-    of `trilith init`."""
+    """Brings one newcomer into the cluster. `report` is called with the reason whenever the host waits."""
 
-    def __init__(self, folder: Path, peers: Peers, first_start: dict[str, Any], report: Callable[[str], None]) -> None:
-        self._folder = folder
+    def __init__(self, spec: HostSpec, peers: Peers, report: Callable[[str], None]) -> None:
+        self._spec = spec
+        self._folder = spec.folder
         self._peers = peers
-        self._first_start = first_start
         self._report = report
-        self._is_joining = is_admitted(folder)
+        self._is_joining = is_admitted(spec.folder)
         self._is_creating = False
         self._inviter = peers.names()[0]
 
@@ -50,20 +51,20 @@ class Arrival:
             await trio.sleep(RETRY_S)
 
     async def obtain_files(self) -> None:
-        """Wait until the folder has a configuration and keys. Raises the errors of `trilith init`."""
+        """Wait until the folder has a configuration and keys. Raises Refused if the cluster cannot be created."""
         for attempt in count(1):
             if not is_admitted(self._folder):
                 if not (inviting := await self._wait_for_turn()):
                     self._is_creating = True
                     (self._folder / JOINING_FILE).unlink(missing_ok=True)
-                    shape = {"former_listen": self._peers.own, **self._first_start}
-                    await run_step(create_cluster, self._folder, shape)
+                    made = await run_step(create_cluster, self._founding_spec())
+                    say(f"made cluster {made.cluster_id} in {made.base}")
                     return
                 self._inviter = sorted(inviting)[(attempt - 1) % len(inviting)]
                 self._report(f"joining the cluster of {self._inviter}")
             with printing_errors():
                 token = self._peers.token(self._inviter)
-                await run_step(write_host, token, self._folder, self._peers.own, None, self._first_start["disks"])
+                await run_step(write_host, token, self._folder, self._peers.own, None, self._spec.disks)
                 return
             await self._pause(attempt)
 
@@ -77,13 +78,18 @@ class Arrival:
                 return
             await self._pause(attempt)
 
+    def _founding_spec(self) -> HostSpec:
+        """The listen addresses count only for one start, so the new cluster does not store them."""
+        address, listen = (self._peers.own, None) if means_address(self._peers.own) else (None, self._peers.own)
+        return replace(self._spec, address=address, listen=listen, admin_listen=None, insecure_listen=False)
+
     async def _pause(self, attempt: int) -> None:
-        """Other newcomers may join while this one fails."""
+        """Wait after a failure, and let other newcomers join meanwhile."""
         self._is_joining = False
         await trio.sleep(_BACKOFF.after(attempt))
 
     async def _wait_for_turn(self) -> list[str]:
-        """The hosts at which this host may join; none if it is to create the cluster."""
+        """Wait for this host's turn, and return the inviting hosts. An empty list means that it creates the cluster."""
         while True:
             with printing_errors():
                 answers = await self._peers.survey()
@@ -94,7 +100,7 @@ class Arrival:
                         return []
                     self._report(reason)
                 elif joining:
-                    self._is_joining &= self._peers.own < joining[0]  # of two announcements, one stays
+                    self._is_joining &= self._peers.own < joining[0]  # if two hosts announce, the first name wins
                     self._report(f"waiting until {joining[0]} has joined")
                 elif self._is_joining:
                     return answers.inviting
@@ -109,7 +115,7 @@ class Arrival:
         return self._describe()
 
     def _describe(self) -> Newcomer:
-        is_unused = is_empty(self._folder, self._first_start["disks"])
+        is_unused = is_empty(self._folder, self._spec.disks)
         return Newcomer(self._peers.own, tuple(self._peers.names()), is_unused, self._is_joining)
 
 

@@ -16,10 +16,10 @@ import time
 from api.admin.action import Admin
 from api.admin.hosts.places import publish_addresses
 from api.admin.session import administer, operate_members
-from api.cli.output import say
 from api.data.space import disks_in_use, host_of_disk
 from api.host.first_start import https_settings, plain_port_warning
 from api.host.joining.copies import BY_HAND, COPIES, gains_copies
+from api.terminal import say
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate

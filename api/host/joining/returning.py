@@ -9,13 +9,13 @@ from pathlib import Path
 
 import trio
 
-from api.cli.output import say
+from api.host.background import stop_cluster
 from api.host.joining.exchange import connected
 from api.host.joining.protocol import ClusterOrigin, GetOrigin, Token
-from api.host.run import stop_cluster
 from api.recovery.quorum import find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused, set_files_aside
 from api.recovery.returning import is_old_disk, refuse_newer
+from api.terminal import say
 from chunkd.store.layout import require_empty
 from cluster.config import FILE_NAME
 from cluster.errors import Refused, TrilithError
@@ -65,7 +65,7 @@ def leave_old_cluster(found: Remains) -> None:
     for reason in found.unreadable:
         say(f"left out: {reason}")
     if _runs(found.folder):
-        stop_cluster(found.folder)
+        say(stop_cluster(found.folder))
     with locked(found.folder / RUN_NAME):
         require_unused(found.members, found.disks)
         set_files_aside(found.folder, aside := free_aside(found.folder), found.members)

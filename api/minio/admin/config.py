@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from api.events.notifications.schema import NewTarget, TargetChange
-from api.host_sync.items import MINIO_CONFIG, SETTING, encode_contents, write_items
+from api.host_sync.items import SETTING, encode_contents, write_items
 from api.host_sync.registration import read_sync_state
 from api.host_sync.sharing import apply_shared, own_recipient, share
 from api.iam.ldap.directory import Directory
@@ -34,12 +34,12 @@ from api.minio.config.variables import PREFIX, Variables, parse_switch
 from api.server.kept_ports import keep_ports
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
 from cluster.limits import KIB
 from cluster.local.sections import locked_for_change
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.supervisor import wait_until_stored
 from cluster.node_keys.host_keys import reloaded
-from cluster.work_folder import MINIO_CONFIG_FILE
 
 APPLIED = (("x-minio-config-applied", "true"),)
 """Tells `mc` that the change needs no restart."""

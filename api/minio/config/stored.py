@@ -10,9 +10,9 @@ from api.minio.config.variables import Variables
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
+from cluster.host_files import MINIO_CONFIG_FILE
 from cluster.identity import file_version
 from cluster.text import decode_json
-from cluster.work_folder import MINIO_CONFIG_FILE
 
 _START_VARIABLE = "TRILITH_SERVER_START"
 

@@ -1,18 +1,21 @@
 """Answers the import's requests from MinIO's drives, as MinIO would."""
 
+import os
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cache, lru_cache
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
 from api.client.s3_writes import tagging_document
 from api.http.conditions import http_date
 from api.importing.direct import BY_SHARDS, VERIFIED, Answer, DirectClient, refused_answer
-from api.importing.listing import Version
+from api.importing.listing import Plain, Version
 from api.importing.source import Source
 from api.importing.source_settings import SETTINGS
+from api.minio.drives.files import Drive
 from api.minio.drives.frames import Cursor
 from api.minio.drives.listed import Listings, listed
 from api.minio.drives.objects import Object
@@ -72,6 +75,9 @@ class DriveClient(DirectClient):
         if "tagging" in query:
             return Answer({}, [tagging_document(reading.object.tags)])
         return reading.answer(query, options.get("headers") or {})
+
+    def read_plain(self, plain: Plain) -> bytes:
+        return b"".join([_drive(folder).read_at(path, at, size) for folder, path, at, size in plain.spans])
 
     def allows_every_origin(self) -> bool:
         """False also if MinIO's settings cannot be read."""
@@ -175,3 +181,8 @@ class _Reading:
         except Corrupt:
             self._cursor = None
             raise
+
+
+@cache
+def _drive(folder: bytes) -> Drive:
+    return Drive(Path(os.fsdecode(folder)))

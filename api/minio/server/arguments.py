@@ -1,45 +1,27 @@
-"""The options of `minio server` as Go reads them, and its YAML file."""
+"""The arguments of `trilith server`, and the YAML file of `minio server --config`."""
 
-import re
 from pathlib import Path
 
-import click
 import msgspec
 
-from api.cli.output import say
+from api.terminal import say
 from cluster.errors import Refused
 from cluster.typed_files import read_text
 
-_FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
-"""Skipped without a word, also with a value such as `=true`."""
 
-_NOT_USED = (
-    *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
-    *("shutdown-timeout", "idle-timeout", "read-header-timeout", "conn-user-timeout", "send-buf-size", "recv-buf-size"),
-    *("conn-read-deadline", "conn-write-deadline", "conn-client-read-deadline", "conn-client-write-deadline"),
-    *("log-dir", "log-size", "log-prefix"),
-)
-_OPTION = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
+class Arguments(msgspec.Struct, frozen=True):
+    """The command line. `words` name the folders, and `file` is the YAML file."""
 
-
-class ServerCommand(click.Command):
-    """Takes each option with one dash or two, and skips MinIO's options that have no effect here."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        kept, unused, words = list[str](), list[str](), iter(args)
-        for word in words:
-            name, value = found.groups() if (found := _OPTION.fullmatch(word)) else ("", None)
-            if not name:
-                kept += [word, *words] if word == "--" else [word]
-            elif name in _NOT_USED:
-                unused.append(f"--{name}")
-                if value is None:
-                    next(words, None)
-            elif name not in _FLAGS:
-                kept += [f"--{name}" if len(name) > 1 else f"-{name}", *([] if value is None else [value])]
-        if unused and not ctx.resilient_parsing:
-            say(f"these options are not used: {', '.join(dict.fromkeys(unused))}")
-        return super().parse_args(ctx, kept)
+    words: tuple[str, ...]
+    address: str | None
+    console_address: str | None
+    certs_dir: Path | None
+    file: str | None
+    config_dir: str | None
+    interface: str | None
+    apply_file: str | None
+    copies: int | None
+    apis: int | None
 
 
 class _Pool(msgspec.Struct):
@@ -66,7 +48,8 @@ class ServerFile(msgspec.Struct, rename="kebab"):
 
 
 def read_server_file(file: Path) -> ServerFile:
-    """Raises Refused (BadConfig), which quotes nothing of the file, and OSError."""
+    """Raises Refused (BadConfig) if the file is not valid. The file has a password, so the message quotes none of
+    it."""
     import yaml  # type: ignore[import-untyped, unused-ignore]  # other servers would keep it in memory
 
     try:

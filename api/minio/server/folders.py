@@ -7,26 +7,25 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any
 
-from api.cli.options import shape_of
 from api.host.folders.folder import Access
 from api.host.folders.folder_set import HANG_S, PATIENCE_S
 from api.host.folders.own_files import config_in, read_copy, read_files
 from api.host.owner import start_as_owner
+from api.host.spec import HostSpec
 from api.minio.server.ranges import expand_ranges
 from api.operations.names import invalid_bucket
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import FILE_NAME, Config
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import account_of
-from cluster.local.create import Shape, require_shared_maps
-from cluster.local.hosts import is_open_to_hosts, is_this_host, refuse_copy
-from cluster.local.owner import other_owner, refuse_files_of_root
-from cluster.local.restored import ASIDE, refuse_unfinished_recovery
+from cluster.local.create import DRAFT_NAME, require_utf8_path
+from cluster.local.hosts import is_this_host
+from cluster.local.owner import other_owner
+from cluster.local.restored import ASIDE
 from cluster.local.supervisor import RUN_NAME
 from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
-from cluster.local.waiting import refuse_waiting_host
+from cluster.twin_files import disks_below
 from cluster.work_folder import INNER_NAME
 
 _IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
@@ -79,15 +78,6 @@ def cluster_folders(given: Sequence[Path]) -> list[Path]:
     return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
 
 
-def server_shape(given: dict[str, Any], folders: Sequence[Path]) -> Shape:
-    """A new cluster in the first of these folders. `given` has further options of `trilith init`."""
-    if len(folders) == 1:
-        return shape_of(given, members=1, chunkds=1, apis=1)
-    disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(folders, 1))
-    spread = given | {"disks": disks, "member_dir": tuple(map(str, folders))}
-    return shape_of(spread, members=3 if len(folders) >= 3 else 1, chunkds=len(disks), apis=1)
-
-
 def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
     """Whether the start must first copy MinIO's data, or check that MinIO has not changed that data."""
     if given == folders:
@@ -138,20 +128,8 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
     found = {one: uid for one in places if (uid := owners.get(one, 0)) not in _IN_EVERY_IMAGE and account_of(uid)}
     for folder, uid in found.items():
         if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
-            start_as_owner(folder, {}, serves=True)
+            start_as_owner(HostSpec(folders=(folder,)), serves=True)
             return
-
-
-def check_usable(folder: Path) -> None:
-    """Raises Refused if no server may start on a folder."""
-    refuse_files_of_root(folder)
-    refuse_waiting_host(folder)
-    refuse_unfinished_recovery(folder)
-    with suppress_refused("BadConfig"):
-        if is_open_to_hosts(config := load(folder / FILE_NAME)):
-            refuse_copy(config)
-    if (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
-        require_shared_maps(folder)
 
 
 def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
@@ -172,3 +150,15 @@ def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path]
             elif one != folder / config.audit.directory:
                 others.append(one)
     return empty, others
+
+
+def folders_for_restore(words: Sequence[str]) -> list[Path]:
+    """The cluster's folder on each named drive. Raises Refused (FolderNotEmpty) if one has data of a cluster."""
+    folders = cluster_folders(expand(words))
+    for one in () if (folders[0] / FILE_NAME).exists() else folders:
+        require_utf8_path(one)
+        # An interrupted attempt has left disks, which the next one removes.
+        if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
+            advice = "Give empty folders, or run `trilith recover` on this one, which may have a newer state"
+            raise Refused("FolderNotEmpty", f"{one} has data of a cluster. Nothing was created. {advice}")
+    return folders

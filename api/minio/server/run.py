@@ -1,43 +1,38 @@
-"""`trilith server`: translates the arguments and variables of `minio server`, and then runs as `trilith up` does.
+"""Runs `trilith server`: translates the arguments and variables of `minio server`, and then runs the host.
 
-Each folder has one disk, the configuration and the keys. At the creation, the first three get a member each.
+Each folder has one disk, the configuration and the keys. In a new cluster, the first three folders get a member each.
 """
 
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import click
-
-from api.cli.declarations.at_start import apply_at_start, apply_option
-from api.cli.options import apis_option, copies_option
-from api.cli.output import say
 from api.client.endpoint import directory_of
-from api.host.first_start import checked_root_key
+from api.host.first_start import checked_root_key, create_locked
 from api.host.folders.folder_set import FolderSet
 from api.host.foreground import Step
-from api.host.run import run_on_folders
+from api.host.run import open_folders, run
+from api.host.spec import HostSpec
 from api.minio.config.guards import given_parity, refuse_less_parity, refuse_unobeyed
 from api.minio.config.settings import PROTECTING, given_settings
 from api.minio.config.stored import hand_over, read_stored
 from api.minio.config.targets import given_targets
 from api.minio.config.variables import Variables, docker_secret
 from api.minio.server import settings
-from api.minio.server.arguments import ServerCommand, ServerFile, read_server_file
+from api.minio.server.arguments import Arguments, ServerFile, read_server_file
 from api.minio.server.buckets import default_buckets
 from api.minio.server.folders import (
-    check_usable,
     cluster_folders,
     expand,
     foreign_folders,
     has_data,
     needs_takeover,
     serve_as_owner,
-    server_shape,
 )
 from api.minio.server.steps import (
     add_named_key,
@@ -46,14 +41,13 @@ from api.minio.server.steps import (
     refuse_taken_root_key,
     store_targets,
 )
+from api.terminal import say
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
 from cluster.installed import execute_again
-from cluster.linux import require_linux
-from cluster.local.api_processes import note_automatic
-from cluster.local.create import DRAFT_NAME, create
+from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.local.settings import change_settings, setting_value
@@ -65,79 +59,31 @@ _BITNAMI = Path("/bitnami/minio")
 """Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
 
 
-@click.command(cls=ServerCommand)
-@click.argument(
-    "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
-)  # a drive may hang
-@click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
-@click.option(
-    "--console-address",
-    metavar="[HOST]:PORT",
-    help="The operator port, with the web console (default: a free port of 127.0.0.1).",
-)
-@click.option(
-    "--certs-dir",
-    "-S",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
-)
-@click.option("--config", "file", metavar="FILE", help="MinIO's YAML file with the folders and these options.")
-@click.option("--config-dir", "-C", hidden=True)
-@click.option("--interface", hidden=True)
-@apply_option
-@copies_option
-@apis_option
-# These choose the form of MinIO's log. Trilith's logs are files of JSON lines without secrets in any case.
-@click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
-def server(
-    words: tuple[str, ...],
-    address: str | None,
-    console_address: str | None,
-    certs_dir: Path | None,
-    file: str | None,
-    config_dir: str | None,
-    interface: str | None,
-    apply_file: str | None,
-    **shape: Any,
-) -> None:
-    """Run a cluster in place of MinIO, with its arguments and variables, until Ctrl-C.
-
-    \b
-    MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
-    trilith server '/mnt/drive{1...4}' --console-address :9001
-
-    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
-    as --dir. The start names each MINIO_ variable that it does not use.
-
-    If the folders have the data of MinIO, the first start copies that data into FOLDER/.trilith, and clients get 503
-    meanwhile. MinIO's files stay as they are.
-    """
-    require_linux()
+def run_server(arguments: Arguments) -> None:
+    """Run a server until a signal. If its folders have the data of MinIO, take that data over first. Raises Refused
+    before anything is written if an argument or a variable cannot be obeyed."""
     _exit_at_sigterm()
     environment = dict(os.environ)
-    variables = Variables(environment | ({"MINIO_INTERFACE": interface} if interface else {}))
+    variables = Variables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
     os.environ.update(variables.others)
-    yaml = _server_file(file, variables)
-    given = expand(yaml.folders or _folder_words(words, variables))
-    listeners = _listeners(variables, yaml.address or address, yaml.console_address or console_address)
+    yaml = _server_file(arguments.file, variables)
+    given = expand(yaml.folders or _folder_words(arguments.words, variables))
+    spec = _with_ports(variables, yaml.address or arguments.address, yaml.console_address or arguments.console_address)
     key, values = settings.given_root_key(variables) or _root_key_in(yaml), given_settings(variables)
-    certs_dir = (
-        Path(yaml.certs_dir) if yaml.certs_dir else certs_dir or (Path(config_dir, "certs") if config_dir else None)
-    )
+    certs_dir = Path(yaml.certs_dir) if yaml.certs_dir else arguments.certs_dir
+    certs_dir = certs_dir or (Path(arguments.config_dir, "certs") if arguments.config_dir else None)
     buckets, certificate = default_buckets(variables), _certificate(certs_dir, variables)
     values |= settings.given_authorities(Path(certificate[0]).parent if certificate else certs_dir)
-    steps, parity = _steps(variables), given_parity(variables)
-    paths = cluster_folders(given)
+    steps, parity, paths = _steps(variables), given_parity(variables), cluster_folders(given)
+    spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
     for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None
     refuse_unobeyed(variables)
     serve_as_owner(paths)
-    first = shape | {"port": listeners["port"], "root_key": key or settings.WELL_KNOWN_KEY}
-    create_on = partial(_create, first, **_coding(parity, len(paths), shape["copies"]))
+    create = partial(_create, spec, key or settings.WELL_KNOWN_KEY, **_coding(parity, len(paths), spec.copies))
     if for_takeover is not None:
-        _take_over(given, paths, for_takeover, shape | listeners, certificate, create_on)
-    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # it asks for a restart, which only running nodes need
-    with FolderSet(paths, is_server=True, check=check_usable) as folders:
-        folders.open(partial(create_on, folders))
+        _take_over(spec, given, for_takeover, certificate, create)
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # this signal asks for a restart, and no role runs yet
+    with open_folders(spec, create) as folders:
         config = load(folders.base / FILE_NAME)
         refuse_less_parity(min(parity, len(paths) // 2), config.copies, config.coded)
         config = _follow_variables(config, variables, values)
@@ -151,9 +97,8 @@ def server(
         empty, others = foreign_folders(config, working)
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
         steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
-        steps += [partial(apply_at_start, apply_file)] if apply_file else []
         hand_over(variables)
-        then = run_on_folders(folders, shape | _behind_public_ports(config, listeners), steps)
+        then = run(_behind_public_ports(config, replace(spec, apply_file=arguments.apply_file)), steps, folders)
     if then == "execute":
         os.environ.clear()
         os.environ.update(environment)
@@ -173,7 +118,8 @@ def _root_key_in(file: ServerFile) -> Credentials | None:
 
 
 def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
-    """In MinIO the variable wins over the arguments. A cluster that is on the arguments' folders stays in use."""
+    """The words that name the folders. A variable wins over the arguments, as in MinIO, unless the folders in the
+    arguments have a cluster already."""
     names = ("ARGS", "VOLUMES", "ENDPOINTS")
     if words and (not any(map(variables.endings, names)) or has_data(words)):
         return words
@@ -181,7 +127,8 @@ def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
 
 
 def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] | None:
-    """Bitnami's image has MINIO_SCHEME and MINIO_CERTS_DIR. Raises Refused (BadKeys)."""
+    """The files of the certificate and its key, if any. MINIO_SCHEME and MINIO_CERTS_DIR come from Bitnami's image.
+    Raises Refused (BadKeys) if a needed file is missing."""
     needs_tls = variables.text("SCHEME").lower() == "https"
     found = settings.find_certificate(folder)
     if needs_tls and not (found := found or settings.find_certificate(Path(variables.text("CERTS_DIR") or "/certs"))):
@@ -192,7 +139,7 @@ def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] |
 
 
 def _steps(variables: Variables) -> list[Step]:
-    """Raises as `Variables`."""
+    """The work that the variables ask for once the cluster runs. Raises Refused (BadConfig) for an invalid value."""
     steps: list[Step] = [partial(store_targets, given_targets(variables))]
     if master_key := variables.secret("KMS_SECRET_KEY") or docker_secret("kms_master_key"):
         name, is_named, _ = master_key.partition(":")
@@ -212,31 +159,39 @@ def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
 
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
-    """MinIO's variables, with the contents of the files that perhaps only root can read."""
+    """MinIO's variables with the contents of their secret files. Call this while the process still has root's
+    rights."""
     root = key or settings.WELL_KNOWN_KEY
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
     return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})
 
 
-def _take_over(given: Sequence[Path], paths: Sequence[Path], *arguments: Any) -> None:
-    """Run a `Takeover` with these arguments. Exits unless it succeeds."""
+def _take_over(
+    spec: HostSpec,
+    given: Sequence[Path],
+    variables: dict[str, str],
+    certificate: tuple[str, str] | None,
+    create: Callable[..., None],
+) -> None:
+    """Run a `Takeover` in a fork. Exits unless it succeeds."""
     from api.minio.takeover.child import forked  # other servers would keep it in memory
 
-    def run() -> None:
-        # SQLite reads both at its import. Long listings go to the drive, because a container's /tmp may be read-only.
-        os.environ.setdefault("SQLITE_TMPDIR", str(paths[0]))
+    def take_over() -> None:
+        # SQLite reads both variables at its import.
+        # Long listings go to the drive, because a container's /tmp may be read-only.
+        os.environ.setdefault("SQLITE_TMPDIR", str(spec.folder))
         os.environ.setdefault("TMPDIR", "/tmp" if os.access("/tmp", os.W_OK) else "/dev/shm")  # noqa: S108
         from api.minio.takeover.steps import Takeover
 
-        Takeover(given, paths, *arguments).run()
+        Takeover(spec, given, variables, certificate, create).run()
 
-    with forked(run) as wait:
+    with forked(take_over) as wait:
         if code := wait():
             sys.exit(CommandExit.OK if code == CommandExit.INTERRUPTED else code)
 
 
 def _exit_at_sigterm() -> None:
-    """The first process of a container ignores a signal without a handler, and the supervisor sets its own later."""
+    """The first process of a container ignores SIGTERM unless it has a handler. The supervisor sets its own later."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
 
@@ -244,8 +199,8 @@ def _default_folder() -> str:
     return str(_BITNAMI / "data" if _BITNAMI.is_dir() else directory_of(None))
 
 
-def _listeners(variables: Variables, address: str | None, console: str | None) -> dict[str, Any]:
-    """The options of `trilith up` for both ports. Raises Refused (BadAddress)."""
+def _with_ports(variables: Variables, address: str | None, console: str | None) -> HostSpec:
+    """A spec that has both ports, and no folders yet. Raises Refused (BadAddress) if an address is not valid."""
 
     def parse(text: str) -> tuple[str, int]:
         return parse_listen(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
@@ -255,32 +210,34 @@ def _listeners(variables: Variables, address: str | None, console: str | None) -
         console or variables.text("CONSOLE_ADDRESS", "CONSOLE_PORT_NUMBER") or (":9001" if _BITNAMI.is_dir() else "")
     )
     admin_host, admin_port = parse(console if variables.switch("BROWSER") is not False and console else "127.0.0.1:0")
-    return {"listen": host, "port": port, "admin_listen": admin_host, "admin_port": admin_port, "insecure_listen": True}
+    spec = HostSpec(folders=(), layout="server", insecure_listen=True)
+    return replace(spec, listen=host, port=port, admin_listen=admin_host, admin_port=admin_port)
 
 
-def _behind_public_ports(config: Config, listeners: dict[str, Any]) -> dict[str, Any]:
+def _behind_public_ports(config: Config, spec: HostSpec) -> HostSpec:
     """Keep plain HTTP on loopback for each port that the cluster serves with its certificate, as on the other hosts."""
+
+    def private(listen: str | None) -> str:
+        return listen if listen and is_loopback(listen) else "127.0.0.1"
+
     if not config.s3.public_listen or any(api.tls_cert for api in config.api):
-        return listeners
-    ports = ("listen", "admin_listen") if config.s3.public_operator else ("listen",)
-    found = listeners | {name: "127.0.0.1" for name in ports if not is_loopback(listeners[name])}
-    if config.s3.public_operator and not found["admin_port"]:
-        found["admin_port"] = None  # the port in cluster.toml, which the other hosts have too
-    return found
+        return spec
+    if config.s3.public_operator:  # in place of a free port, use the stored one, which the other hosts have too
+        spec = replace(spec, admin_listen=private(spec.admin_listen), admin_port=spec.admin_port or None)
+    return replace(spec, listen=private(spec.listen))
 
 
-def _create(given: dict[str, Any], found: FolderSet, **fields: Any) -> None:
+def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
     """Create the cluster. The addresses are not stored, so `trilith up` serves it on loopback only."""
     folders = [one.path for one in found.folders]
     if any(one.look.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
         advice = f"Mount all drives, and give all folders. If that file is lost, run {found.recovery()}"
         raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
-    if "takeover" not in fields:  # a drive of MinIO that has responded only now
+    if "takeover" not in fields:  # a drive of MinIO may have been too slow for the check for a takeover
         refuse_minio_data(folders)
     fields["limits"] = settings.first_limits(len(folders))
-    made = create(folders[0], shape := server_shape(given, folders), forks=True, **fields)
-    if len(folders) > 1:
-        note_automatic(made, None if given.get("apis") else shape.apis)
+    stored = replace(spec, listen=None, admin_listen=None, admin_port=None, insecure_listen=False)
+    create_locked(stored, key, forks=True, **fields)
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:

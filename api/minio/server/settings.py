@@ -11,6 +11,7 @@ from api.minio.config.variables import Variables, docker_secret
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
+from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.limits import MIB, Limits
 from cluster.local.hosts import is_open_to_hosts
@@ -21,7 +22,6 @@ from cluster.local.settings import change_settings
 WELL_KNOWN_KEY = Credentials("minioadmin", "minioadmin")
 """The root key of a new cluster whose variables name none. Applications that were written for MinIO rely on it."""
 
-_APPLIED_FILE = "variables.applied"
 _CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
@@ -69,7 +69,7 @@ def first_limits(folders: int) -> Limits:
 def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:
     """Store the values. A setting whose variable is gone returns to its `stored` value of `mc admin config`, or to its
     default. Raises as `change_settings`."""
-    applied = Path(config.base, _APPLIED_FILE)
+    applied = Path(config.base, APPLIED_VARIABLES_FILE)
     former = applied.read_text().split() if applied.exists() else []
     config = change_settings(config, {key: stored.get(key) for key in former} | values, write=True)
     if former != [*values]:

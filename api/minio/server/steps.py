@@ -6,11 +6,12 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import Client
+from api.client.paths import bucket_path
 from api.minio.config.targets import Target
 from api.minio.server.buckets import make_bucket
+from api.terminal import say
 from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import read_credentials
@@ -74,12 +75,13 @@ def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
 
 
 def encrypt_buckets(config: Config, endpoints: Endpoints) -> None:
-    """MINIO_KMS_AUTO_ENCRYPTION applies also to the buckets that exist. Raises TrilithError."""
-    from api.cli.objects.bucket_encryption import set_encryption  # other servers would keep these in memory
-    from api.client.listings import buckets
+    """Let the existing buckets encrypt their new objects too, as MINIO_KMS_AUTO_ENCRYPTION does in MinIO."""
+    from api.client.listings import buckets  # other servers would keep these modules in memory
+    from api.kms.names import KEEP_CLUSTER_KEY
 
     with Client(local(config, endpoints.object)) as client:
         for name in [bucket.name for bucket in buckets(client) if not bucket.encrypted]:
             with suppress_refused("NoSuchBucket"):
-                set_encryption(client, name, encrypt=True, key=None)
-                say(f"the bucket {name} encrypts its new objects")
+                present = json.loads(client.call("GET", path := f"{bucket_path(name)}/encryption").body())
+                client.send_json("PUT", path, present | {"mode": present["mode"] or "SSE-S3"}).body()
+                say(f"warning: {KEEP_CLUSTER_KEY}\nthe bucket {name} encrypts its new objects")

@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from api.cli.output import reporting_errors
+from api.terminal import reporting_errors
 from cluster.exit_codes import CommandExit
 from cluster.process import end_with_parent
 

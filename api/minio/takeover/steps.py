@@ -26,12 +26,12 @@ from urllib.parse import unquote_plus
 import msgspec
 from msgspec.structs import replace
 
-from api.cli.output import say
 from api.client.endpoint import local
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.host.folders.folder_set import FolderSet, require_rights
-from api.host.run import run_on_folders
+from api.host.run import open_folders, run
+from api.host.spec import HostSpec
 from api.importing.report import Report, Total, progress
 from api.minio.config.guards import unobeyed
 from api.minio.config.settings import given_settings
@@ -44,11 +44,11 @@ from api.minio.drives.survey import Survey, fingerprint, survey
 from api.minio.drives.volume import Volume
 from api.minio.drives.whole import Outcome, import_volume
 from api.minio.server import settings
-from api.minio.server.folders import check_usable
 from api.minio.server.steps import store_targets
 from api.minio.takeover import plan
 from api.minio.takeover.closed_ports import closed_ports
 from api.minio.takeover.losses import describe_losses, require_accepted, require_accepted_change, section
+from api.terminal import say
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
@@ -59,7 +59,6 @@ from cluster.local.takeover import COPYING_VARIABLE, RECORD_NAME, REPORT_FILE, h
 from cluster.ports import join_listen
 from cluster.text import plural
 
-_PRIVATE_PORTS = {"listen": "127.0.0.1", "port": 0, "admin_listen": "127.0.0.1", "admin_port": 0}
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
 _RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
@@ -76,13 +75,12 @@ class _Copied(Refused):
 
 @dataclass
 class Takeover:
-    """`given` are the folders of MinIO, and `paths` the folders of the cluster. `variables` has MinIO's variables, and
-    `options` the options of `trilith up`. `create` makes the cluster, with further fields of its configuration."""
+    """`spec` describes the server, and `given` has the folders of MinIO. `variables` has MinIO's variables. `create`
+    makes the cluster in open folders, and takes further fields of its configuration."""
 
+    spec: HostSpec
     given: Sequence[Path]
-    paths: Sequence[Path]
     variables: dict[str, str]
-    options: dict[str, Any]
     certificate: tuple[str, str] | None
     create: Callable[..., None]
 
@@ -90,11 +88,11 @@ class Takeover:
         """Returns when the cluster may serve, and exits at a signal. Raises TrilithError, OSError."""
         os.environ[COPYING_VARIABLE] = "1"
         os.environ.pop("NOTIFY_SOCKET", None)  # systemd must not take the private host for the service
-        listens = [join_listen(self.options[f"{one}listen"], self.options[f"{one}port"]) for one in ("", "admin_")]
+        shape = self.spec.shape()
+        listens = join_listen(shape.listen, shape.port), join_listen(shape.admin_listen, shape.admin_port)
         with closed_ports(listens, self.certificate) as self._show_percent, Listings() as self._listings:
-            fields = {} if any(map(has_cluster, self.paths)) else self._plan()
-            with FolderSet(self.paths, is_server=True, check=check_usable) as folders:
-                folders.open(lambda: self.create(folders, **(fields or self._plan())))
+            fields = {} if any(map(has_cluster, self.spec.folders)) else self._plan()
+            with open_folders(self.spec, lambda empty: self.create(empty, **(fields or self._plan()))) as folders:
                 state = load(folders.base / FILE_NAME).takeover
                 if state and not state.finished:
                     self._fill(folders, state)
@@ -126,11 +124,11 @@ class Takeover:
 
     def _plan(self) -> dict[str, Any]:
         """Print the plan, and return the fields of the new configuration."""
-        for path in self.paths:
+        for path in self.spec.folders:
             require_rights(path)
-        found, limits = self._survey, settings.first_limits(len(self.paths))
-        storage = plan.choose_storage(found.coding, len(self.paths), self.options["copies"])
-        spaces = plan.measure_space(found, storage, self.paths, limits, compresses="compress" in self._settings)
+        found, limits = self._survey, settings.first_limits(len(self.spec.folders))
+        storage = plan.choose_storage(found.coding, len(self.spec.folders), self.spec.copies)
+        spaces = plan.measure_space(found, storage, self.spec.folders, limits, compresses="compress" in self._settings)
         _say_all(
             section(
                 "Trilith copies this data once, and leaves MinIO's files as they are:",
@@ -157,8 +155,9 @@ class Takeover:
         self._finish(folders, state, outcome)
 
     def _run_privately(self, folders: FolderSet) -> Outcome:
+        private = replace(self.spec, listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)
         try:
-            run_on_folders(folders, self.options | _PRIVATE_PORTS, [self._copy])
+            run(private, [self._copy], folders)
         except _Copied as copied:
             return copied.outcome
         sys.exit()  # a signal has stopped the host
@@ -168,7 +167,7 @@ class Takeover:
             raise Refused(
                 "MinioChanged",
                 "MinIO's data has changed since the copy began. Stop MinIO if it runs. To begin again, move away "
-                f"the unfinished copy, to which no client has written: {shlex.join(map(str, self.paths))}",
+                f"the unfinished copy, to which no client has written: {shlex.join(map(str, self.spec.folders))}",
             )
 
     def _copy(self, config: Config, endpoints: Endpoints) -> None:
@@ -239,7 +238,7 @@ class Takeover:
             say(f"MinIO's data cannot be read, and so counts as changed: {error}")
             found = f"{sum(stamps) % 2**32:08x}"
         if found != state.fingerprint:
-            require_accepted_change(found, self.paths)
+            require_accepted_change(found, self.spec.folders)
         with suppress(Unavailable, OSError):  # a server starts also on read-only drives
             _record(folders, replace(state, fingerprint=found, stamps=stamps))
 

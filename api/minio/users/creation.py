@@ -15,10 +15,9 @@ from api.access.external import shown_in
 from api.access.policies.document import parse
 from api.access.policies.minio import ADMINISTRATOR, OF_ROOT
 from api.access.rights import DISABLED, DISABLED_GROUP, DISABLING_POLICY
-from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.client.s3 import S3Client, root_of
+from api.client.s3 import S3Client, call_iam, root_of
 from api.minio.users.external import StandIn
 from api.minio.users.plan import PlannedKey, UserPlan
 from api.s3.protocol import xml

@@ -128,7 +128,7 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
 
 def _is_drive_held(survey: Survey, disk: ChunkdFacts) -> bool:
     """Whether a member, or the lock of a server's folder, keeps the disk's drive from being unmounted."""
-    if is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.s3.like_minio:
+    if is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server:
         return True
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return any(one.refusal == "DriveReadOnly" and one.drive in drives for one in survey.members)

@@ -31,7 +31,7 @@ _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the keys, as this process sees them."""
     found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
-    is_in_each_folder = is_work_folder(file.parent) and survey.config.s3.like_minio
+    is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
     drives = {*survey.memory.drives.values(), *(site.drive for site in Layout.of(space, survey.nodes).sites)}

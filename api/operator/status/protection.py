@@ -70,7 +70,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
     elif space.converting:  # their chunks count as lacking replicas only after the conversion
         facts.protection.summary.append("objects keep their former protection until they are converted")
-    if survey.config.s3.like_minio and copies < 3 <= len({site.host for site in layout.sites}):
+    if copies < 3 <= len({site.host for site in layout.sites}) and survey.config.is_server:
         _advise_copies((await survey.shared(read_schemes)).get(Replicated(copies), ()), report)
     report.measure(_PROTECTION, [facts.protection])
     report.measure(_CROWDING, [facts])

@@ -21,7 +21,7 @@ _REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"')
 
 def name_of(process: Process) -> str:
     """The node that a process runs, or its command."""
-    words = process.name.removeprefix("api.cli.main ").split()
+    words = process.name.removeprefix("api.cli.main ").replace("api.host ", "up ").split()
     return words[words.index("--node") + 1] if "--node" in words else words[0]
 
 

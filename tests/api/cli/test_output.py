@@ -16,8 +16,9 @@ from hypothesis import strategies as st
 
 from api.cli.main import main
 from api.cli.options import json_option
-from api.cli.output import exit_code, meter, print_json, reporting_errors, say, unwrap_interrupt
+from api.cli.output import meter, print_json, say
 from api.client.progress import shown
+from api.terminal import exit_code, reporting_errors, unwrap_interrupt
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes

@@ -7,14 +7,16 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from api.cli.local.host_options import host_spec
 from api.cli.main import main
 from api.host.first_start import ROOT_VARIABLES, advice_for_clients, root_key, stale_url_advice
-from api.host.run import _check_first_start, _options, new_shape
+from api.host.run import _check_first_start
+from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, S3Config, load
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.local import create
-from cluster.local.public import key_pin, names_of
+from cluster.local.public import PublicAccess, key_pin, names_of
 from tests.api.whole_cluster import make_config
 
 
@@ -27,7 +29,13 @@ def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("unprepared")
 def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     folder, disks = tmp_path / "cluster", (str(tmp_path / "a"), str(tmp_path / "b"))
-    options = [*_options({"disks": disks}), "--public-url", "https://s3.example.com:9000", "--tls-name", "10.1.1.1"]
+    options = [
+        *(f"--disk={one}" for one in disks),
+        "--public-url",
+        "https://s3.example.com:9000",
+        "--tls-name",
+        "10.1.1.1",
+    ]
     environment = dict(zip(ROOT_VARIABLES, ("admin", "long-secret"), strict=True))
     done = CliRunner().invoke(main, ["init", str(folder), *options], env=environment)
     assert done.exit_code == 0, done.output
@@ -40,9 +48,11 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     without_url = replace(config, s3=replace(config.s3, public_url=""))
     assert advice_for_clients(without_url, "").startswith("Clients: https://s3.example.com:9000\n")
 
-    _check_first_start(config, {"disks": disks, "public_url": "https://s3.example.com:9000"})
+    _check_first_start(
+        config, HostSpec(folders=(folder,), disks=disks, public=PublicAccess("https://s3.example.com:9000"))
+    )
     with pytest.raises(Refused) as refused:
-        _check_first_start(config, {"disks": (str(tmp_path / "c"),)})
+        _check_first_start(config, HostSpec(folders=(folder,), disks=(str(tmp_path / "c"),)))
     assert refused.value.code == "ShapeFixed"
     assert "ShapeFixed" in CliRunner().invoke(main, ["up", str(folder), "--address", "192.0.2.1"]).output
 
@@ -96,7 +106,7 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
 )
 def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
     unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "former_listen"))
-    shape = new_shape(unset | {"insecure_listen": False} | given)
+    shape = host_spec(Path(), unset | {"insecure_listen": False} | given).shape()
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
     transport, chunkds = ("tcp", 1) if address else ("unix", 3)
     assert (shape.transport, shape.chunkds) == (transport, given.get("chunkds", chunkds))

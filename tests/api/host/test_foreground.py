@@ -10,16 +10,16 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from api.cli import options
 from api.cli.main import main
 from api.host import foreground
-from api.host import run as up
+from api.host.spec import HostSpec
 from cluster import machine
 from cluster.config import ApiConfig, Config, MemberConfig, S3Config
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
 from cluster.limits import GIB
 from cluster.local.create import Shape
+from cluster.local.public import PublicAccess
 
 
 def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -49,9 +49,10 @@ def test_printed_example_commands_can_be_copied_unchanged() -> None:
     assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2", "http://p:2")
 
 
-def test_the_detached_process_gets_the_same_options() -> None:
-    given = {"members": "1", "port": 0, "listen": None, "insecure_listen": True, "transport": "tcp", "apis": None}
-    assert up._options(given) == ["--members", "1", "--port", "0", "--insecure-listen", "--transport", "tcp"]
+def test_the_detached_process_gets_the_same_spec() -> None:
+    public = PublicAccess("https://a", ("b",), Path("a.pem"), Path("a.key"))
+    spec = HostSpec(folders=(Path(os.fsdecode(b"-\xff")),), members=1, port=0, disks=("/d",), public=public)
+    assert HostSpec.decode(spec.command()[-1]) == spec
 
 
 @pytest.mark.parametrize(
@@ -74,8 +75,8 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
     monkeypatch.setattr(machine, "_groups", lambda _controller: [tmp_path])
     monkeypatch.setattr(machine, "memory_bytes", lambda: 256 * GIB)
     monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
-    assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0, apis=apis)
-    assert options.shape_of({"apis": 3}) == Shape(apis=3)
+    assert HostSpec(folders=(), members=5, port=0).shape() == Shape(members=5, port=0, apis=apis)
+    assert HostSpec(folders=(), apis=3).shape() == Shape(apis=3)
 
 
 @pytest.mark.exhaustive

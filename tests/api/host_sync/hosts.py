@@ -8,13 +8,14 @@ import trio
 from msgspec.structs import replace
 
 from api.host_sync.follower import HostSync
-from api.host_sync.items import ROOT_KEY, read_item
+from api.host_sync.items import read_item
 from api.host_sync.registration import read_sync_state
 from api.host_sync.sharing import own_recipient, share
 from api.operator.status.host_sync import report_hosts
 from api.operator.status.report import Memory, Report
 from chunkd.server import ChunkServer
 from cluster.config import FILE_NAME, ApiConfig, dump, load
+from cluster.host_files import ROOT_KEY
 from cluster.identity import (
     Credentials,
     load_identity,

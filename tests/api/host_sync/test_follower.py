@@ -8,11 +8,12 @@ from msgspec.structs import replace
 from api.host import sharing
 from api.host.joining.invitation import certificate_for
 from api.host_sync.follower import HostSync
-from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
+from api.host_sync.items import CERTIFICATE_USE, SETTING, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import APPLIED_FILE, own_recipient
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
 from cluster.identity import (
     Credentials,
     load_identity,

@@ -5,9 +5,10 @@ from datetime import timedelta
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.host_sync.items import CERTIFICATE, has_item, read_item, write_items
+from api.host_sync.items import has_item, read_item, write_items
 from api.host_sync.sharing import renew_certificate
 from cluster.config import Config
+from cluster.host_files import CERTIFICATE
 from cluster.identity import self_signed
 from cluster.local import public
 from tests.api.client.http_script import answering, scripted

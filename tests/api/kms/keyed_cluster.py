@@ -8,7 +8,8 @@ from urllib.parse import urlencode
 import trio
 from click.testing import Result
 
-from api.admin.check import text as command
+from api.admin.local import check
+from api.cli.check import command
 from api.s3.protocol import xml
 from api.steward.rewrapping import Rewrapping
 from metaraft.protocol.check import WrongCounters
@@ -88,8 +89,9 @@ class Keyed:
     async def check(self, *scope: str, cluster_key: bytes = CLUSTER_KEY) -> tuple[int, str]:
         """The exit code and output of `trilith check --read`. A member in memory has no database for the counters."""
         self.cluster.write_key(cluster_key)
-        with patch.multiple(
-            command, config_of=lambda _: self.cluster.config, compare_counters=lambda _: WrongCounters()
+        with (
+            patch.object(command, "config_of", lambda _: self.cluster.config),
+            patch.object(check, "compare_counters", lambda _: WrongCounters()),
         ):
             done = await trio.to_thread.run_sync(lambda: invoke("check", "--read", *scope, code=None))
         return done.exit_code, done.output

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import sys
+from copy import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -12,14 +13,16 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
+from api.cli.metadata import recover as command
 from api.host.member_dirs import spread_members
-from api.recovery import recover as command
 from chunkd.store.contents import replicas
 from chunkd.store.layout import Layout, flat, prepare, read_format
 from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark
 from cluster.config import FILE_NAME, load
+from cluster.host_files import APPLIED_VARIABLES_FILE, RETIRED_FILE
 from cluster.local import create as creating
 from cluster.local.hosts import note_location
+from cluster.local.key_files import replace_root_secret
 from cluster.local.settings import change_settings
 from cluster.local.setup import pack_setup, unpack_setup
 from metaraft.backup.restore import prepare_from
@@ -94,6 +97,25 @@ def check_recovered(root, old, keys):
 
 def key_files(root):
     return [(root / "c" / name).read_bytes() for name in ("cluster.key", "credentials.json")]
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+@pytest.mark.parametrize("is_server", [False, True])
+def test_the_layout_and_not_the_dialect_decides_a_rotation_and_a_recovery(tmp_path, is_server, like_minio):
+    config = change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)
+    if is_server:
+        (tmp_path / "c" / APPLIED_VARIABLES_FILE).touch()
+    replace_root_secret(config, "a-new-secret", lambda: None, revoke=True)
+    assert (tmp_path / "c" / RETIRED_FILE).exists() == is_server
+    assert unpack_setup(pack_setup(config)).is_server == is_server
+    assert (" server " in recover(tmp_path, "--yes").stdout.partition("Next:")[2]) == is_server
+    assert load(tmp_path / "c" / FILE_NAME).is_server == is_server
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+def test_the_setup_of_an_earlier_release_has_only_the_dialect_to_show_a_server(tmp_path, like_minio):
+    setup = unpack_setup(pack_setup(change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)))
+    assert replace(setup, nodes=setup.nodes[:-1]).is_server == like_minio
 
 
 def move_into_a_pack(layout):

@@ -11,14 +11,16 @@ from trio.testing import wait_all_tasks_blocked
 from api.server.public_port import closed_port, open_public_port
 from api.workers.states import WorkerStates
 from cluster.config import S3Config
+from cluster.host_files import COPY_FILE
 from tests.chunkd.daemon import make_config
 
 
 @pytest.mark.parametrize("name", ["object", "operator"])
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_plain_http_in_place_of_https_is_reported_and_blocks_no_restart(tmp_path, has_tls, name):
+    (tmp_path / COPY_FILE).touch()
     config, workers = (
-        replace(make_config(tmp_path), s3=S3Config(public_listen="0.0.0.0", like_minio=True)),
+        replace(make_config(tmp_path), s3=S3Config(public_listen="0.0.0.0")),
         WorkerStates(),
     )
     local = SimpleNamespace(getsockname=lambda: ("0.0.0.0", 9000))

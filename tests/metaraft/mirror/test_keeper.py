@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from cluster.backoff import Backoff
 from cluster.disk import Disk as Files
 from cluster.errors import Corrupt, Refused
+from cluster.host_files import COPY_FILE
 from cluster.limits import KIB, MIB
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.setup import unpack_setup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
-from cluster.work_folder import COPY_FILE
 from metaraft.backup.backup_file import verify
 from metaraft.journal.records import HEADER_BYTES
 from metaraft.mirror import drive, keeper, newer_state, verification

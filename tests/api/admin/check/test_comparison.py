@@ -8,7 +8,6 @@ import msgspec
 import pytest
 import trio
 
-from api.admin.check import text as command
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
@@ -30,6 +29,7 @@ from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
+from tests.api.admin.check.printed import print_report
 from tests.api.admin.local_admin import admin_of, chunk_of, compare, files_of
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
@@ -115,7 +115,7 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         assert report.faults == [Fault(chunk, 3, 3, crowded=(first.name, second.name), shared="host")]
         assert (report.crowded, report.faulty, report.equal, under_replicated(o)) == (1, 0, False, None)
         capsys.readouterr()
-        command._print(report, "/srv/t")
+        print_report(report, "/srv/t")
         named, remedy, *_, summary = capsys.readouterr().out.splitlines()
         assert named.endswith(f"{chunk} has 3 of 3 replicas: one host holds those on {first.name}, {second.name}")
         assert f" disk set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
@@ -423,7 +423,7 @@ def test_each_kind_of_wrong_counter_is_a_difference(kind):
 
 def test_a_chunk_with_all_its_replicas_is_not_said_to_have_too_few(capsys):
     faults = [Fault("aa", 3, 3, corrupt=("chunk-4",)), Fault("bb", 2, 3, missing=("chunk-1",))]
-    command._print(Report(chunks=9, faulty=2, faults=faults), "data")
+    print_report(Report(chunks=9, faulty=2, faults=faults), "data")
     assert "1 with too few replicas, 1 with a surplus replica that is missing or corrupt;" in capsys.readouterr().out
 
 
@@ -453,7 +453,7 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         unchecked=["orphans of chunk-4: gone"],
         beyond=3,
     )
-    command._print(report, "data")
+    print_report(report, "data")
     out, err = capsys.readouterr()
     assert out.splitlines() == [
         "b/k\\n version null: chunk aa has 2 references, and a row that counts 1; "

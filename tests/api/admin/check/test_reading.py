@@ -5,12 +5,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.admin.check import text as command
 from api.admin.check.reading import Read, Unread
+from api.admin.local import check
+from api.cli.check import command
 from api.cli.main import main
 from api.client.names import Name
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
+from tests.api.admin.check.printed import print_report
 from tests.api.admin.local_admin import chunk_of, read_and_compare
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon, stored
@@ -33,7 +35,7 @@ async def test_damaged_and_lost_objects_are_named_and_repaired(
         capsys.readouterr()
         report = await read_and_compare(o, repair=True)
         capsys.readouterr()
-        command._print(report, "")
+        print_report(report, "")
         assert capsys.readouterr().out.splitlines() == [
             f"bucket/damaged version null: chunk {damaged} was corrupt on n2, and is repaired",
             f"bucket/lost version null: chunk {lost} lost: corrupt on n1, n2, n3",
@@ -89,6 +91,6 @@ def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.Mo
     def operate(*_):
         raise Refused("NoSuchBucket", "no bucket 'nosuch'")
 
-    monkeypatch.setattr(command, "operate", operate)
+    monkeypatch.setattr(check, "operate", operate)
     monkeypatch.setattr(command, "config_of", lambda _: None)
     assert CliRunner().invoke(main, ["check", "--read", "nosuch"]).exit_code == 3

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from api.admin.check import text as command
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.client.names import Name
 from api.data.coding import fragments
@@ -15,6 +14,7 @@ from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.schema import Kind
+from tests.api.admin.check.printed import print_report
 from tests.api.admin.local_admin import admin_of, check, compare, read_and_compare
 from tests.api.steward.local_steward import delete
 from tests.api.steward.local_stripes import coded
@@ -22,7 +22,7 @@ from tests.api.steward.local_stripes import coded
 
 def printed(report, capsys):
     capsys.readouterr()
-    command._print(report, "")
+    print_report(report, "")
     return capsys.readouterr().out
 
 

@@ -9,15 +9,16 @@ from contextlib import contextmanager
 
 import pytest
 
+from api.host.background import stop_cluster
 from api.host.folders import folder as folder_module
 from api.host.folders.folder import Look
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.forks import choose, knows, successor
 from api.host.folders.own_files import Copy, is_damaged, read_files
-from api.host.folders.places import Contents, Mount, Place, place
-from api.host.run import stop_cluster
-from cluster.config import FILE_NAME, ChunkdConfig, MemberConfig, load
+from api.host.folders.places import Mount
+from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import COPY_FILE
 from cluster.identity import read_credentials
 from cluster.local.create import Shape, create
 from cluster.local.endpoints import Endpoints, read_endpoints, write_endpoints
@@ -26,37 +27,10 @@ from cluster.local.settings import change_settings
 from cluster.local.supervisor import take_lock
 from cluster.process import read_pid, write_pid
 from cluster.sealing import ClusterKeys
-from cluster.work_folder import COPY_FILE, live_folder
+from cluster.work_folder import live_folder
 from tests.seeded import random_bytes
 
 DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
-NODES = [
-    *(ChunkdConfig(name=f"chunk-{n}", disk_id="", listen="", directory=f"/d{n}/chunk-{n}") for n in (1, 2)),
-    MemberConfig(name="meta-1", slot=1, incarnation="", listen="", directory="/d1/meta-1"),
-    ChunkdConfig(name="chunk-3", disk_id="", listen="", directory="/added"),
-]
-FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("chunk-1", "meta-1"), ("chunk-2",)))
-
-
-@pytest.mark.parametrize("recorded", [{}, {"chunk-2": Place("/d2", "chunk-2", DRIVE)}])
-@pytest.mark.parametrize(
-    ("given", "directories", "own"),
-    [
-        ({"/d2": SECOND}, {}, {"/d2"}),
-        ({"/d2": Contents(mount=DRIVE)}, {}, {"/d2"}),
-        ({"/d2": Contents(mount=BELOW)}, {}, set()),
-        ({"/d2": Contents(mount=Mount(2, is_point=True))}, {}, set()),  # an empty mount point, bound into a container
-        ({"/d2": Contents()}, {}, set()),
-        ({"/d2": Contents(is_closed=True)}, {"chunk-2": "missing/chunk-2"}, set()),
-        ({}, {"chunk-2": "missing/chunk-2"}, set()),
-        ({"/new": Contents(mount=DRIVE)}, {"chunk-2": "/new/chunk-2"}, {"/new"}),
-        ({"/home": Contents(mount=DRIVE, is_empty=False)}, {"chunk-2": "missing/chunk-2"}, set()),
-        ({"/copy": SECOND}, {"chunk-2": "/copy/chunk-2", "chunk-3": "missing/chunk-3"}, {"/copy"}),
-    ],
-)
-def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, own):
-    found = place(NODES, recorded, given | {"/d1": FIRST})
-    assert (found.directories, found.own) == (directories, {"/d1", *own})
 
 
 @contextmanager
@@ -283,7 +257,7 @@ def test_a_new_process_reads_all_folders_at_once_without_a_crash(tmp_path):
 
 
 def test_down_does_not_deny_a_server_whose_process_it_cannot_see(tmp_path, monkeypatch):
-    monkeypatch.setattr("api.host.run.HANG_S", 0.01)
+    monkeypatch.setattr("api.host.background.HANG_S", 0.01)
     (tmp_path / "run").mkdir()
     with open(take_lock(tmp_path / "run"), "rb"), pytest.raises(Unavailable, match="another container"):
         stop_cluster(tmp_path)

@@ -5,10 +5,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.cli.disks.remove import remove_daemon
 from api.cli.main import main
 from api.host.joining import join as module
-from api.host.joining.join import _read_state, _retried, _run
+from api.host.joining.join import _read_state, _retried
 from api.host.joining.protocol import Token, encode_token
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
@@ -50,12 +49,6 @@ def test_a_cluster_on_one_machine_invites_nobody(tmp_path: Path) -> None:
         (tmp_path / FILE_NAME).write_text(dump(Config(format=1, cluster_id="c", member=(member,))))
         done = CliRunner().invoke(main, ["host", "add", "--dir", str(tmp_path)])
         assert (done.exit_code, code in done.output) == (CommandExit.REFUSED, True), done.output
-
-
-def test_the_error_of_a_step_is_passed_on(tmp_path: Path) -> None:
-    with pytest.raises(Refused) as refused:
-        _run(remove_daemon, tmp_path, "chunk-1")
-    assert (refused.value.code, "there is no" in refused.value.message) == ("BadConfig", True)
 
 
 def test_a_step_is_repeated_while_its_error_may_pass(monkeypatch: pytest.MonkeyPatch) -> None:

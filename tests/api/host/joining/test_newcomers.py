@@ -9,15 +9,17 @@ import pytest
 import trio
 
 from api.host.joining import admission, newcomer
+from api.host.joining.autojoin import WaitingPort
 from api.host.joining.newcomer import Arrival, is_empty
 from api.host.joining.peers import Peers, why_not_founder
 from api.host.joining.protocol import Newcomer, Noted
-from api.host.waiting_port import WaitingPort
+from api.host.spec import HostSpec
 from cluster.errors import Refused
 from cluster.local.create import DRAFT_NAME
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import free_ports
 from metaraft.protocol.model import Disk, SpaceInfo
+from tests.chunkd.daemon import make_config
 from tests.polling import until
 from tests.ports import own_address
 
@@ -62,7 +64,8 @@ def peers(tmp_path, monkeypatch):
 
 
 def arrive(nursery, peers, said):
-    arrival, joined = Arrival(peers.secret_file.with_name(peers.own), peers, {"disks": ()}, said.append), trio.Event()
+    spec = HostSpec(folders=(peers.secret_file.with_name(peers.own),))
+    arrival, joined = Arrival(spec, peers, said.append), trio.Event()
     nursery.start_soon(arrival.announce, joined)
     nursery.start_soon(arrival.obtain_files)
     return joined
@@ -70,7 +73,9 @@ def arrive(nursery, peers, said):
 
 async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_empty(peers, monkeypatch):
     created, said = [], []
-    monkeypatch.setattr(newcomer, "create_cluster", lambda folder, _: created.append(folder.name))
+    monkeypatch.setattr(
+        newcomer, "create_cluster", lambda spec: created.append(spec.folder.name) or make_config(spec.folder)
+    )
     async with trio.open_nursery() as nursery:
         arrive(nursery, peers[0], said)
         arrive(nursery, peers[1], [])

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import asdict
 
 from api.cli.main import main
 from api.host import first_start
@@ -31,8 +32,7 @@ def started(monkeypatch, tmp_path):
     monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
-    for module in (command, up):
-        monkeypatch.setattr(module, "run_on_folders", lambda _folder, shape, *_: options.update(shape))
+    monkeypatch.setattr(up, "_run_with_restarts", lambda spec, *_: options.update(asdict(spec)))
     return options
 
 
@@ -275,7 +275,7 @@ def test_a_console_that_other_machines_reach_gets_the_certificate_too(started, m
 
 def test_a_public_url_is_refused_before_the_cluster_opens_to_hosts(monkeypatch):
     monkeypatch.setattr("api.host.joining.opening.listens_on_all_addresses", lambda _port: True)
-    monkeypatch.setattr("api.host.joining.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
+    monkeypatch.setattr("api.cli.hosts.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
     for name in ("public.crt", "private.key"):
         Path(name).touch()
     run("server d --certs-dir .")

@@ -12,7 +12,6 @@ from api.cli.main import main
 from api.minio.drives.whole import Outcome
 from api.minio.server import run as command
 from api.minio.takeover import steps
-from api.minio.takeover.plan import Storage, choose_storage
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.local import create
@@ -54,25 +53,11 @@ def volume(monkeypatch, tmp_path):
     monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
-    monkeypatch.setattr(command, "run_on_folders", lambda *_: None)
+    monkeypatch.setattr(command, "run", lambda *_: None)
     monkeypatch.setattr(command, "_take_over", lambda *arguments: steps.Takeover(*arguments).run())
     monkeypatch.setattr(steps, "closed_ports", lambda *_: nullcontext())
     monkeypatch.setattr(steps.Takeover, "_run_privately", copy)
     return made
-
-
-@pytest.mark.parametrize(
-    ("coding", "disks", "copies", "storage"),
-    [
-        ((1, 0), 1, None, Storage(1)),
-        ((1, 1), 2, None, Storage(2)),
-        ((2, 2), 3, None, Storage(2, (2, 1))),
-        ((2, 2), 4, 3, Storage(3)),
-        ((12, 4), 32, None, Storage(5, (12, 4))),
-    ],
-)
-def test_the_copies_are_coded_as_far_as_the_disks_allow(coding, disks, copies, storage):
-    assert choose_storage(coding, disks, copies) == storage
 
 
 def test_a_bucket_is_not_taken_for_a_cluster_and_a_cluster_stays_where_it_is(tmp_path):
@@ -93,7 +78,7 @@ def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, at
     monkeypatch.setattr(steps, "_RETRY_S", 0)
     monkeypatch.setattr(steps.Takeover, "_copy_once", fail)
     with pytest.raises(Unavailable):
-        steps.Takeover([], [], {}, {}, None, None)._copy(None, None)
+        steps.Takeover(None, [], {}, None, None)._copy(None, None)
     assert len(errors) == attempts
 
 

@@ -13,9 +13,8 @@ from click.testing import CliRunner
 from api.access.external import decode_user
 from api.access.policies.minio import ADMINISTRATOR
 from api.cli.main import main
-from api.cli.users.iam import call_iam
 from api.client.endpoint import Access
-from api.client.s3 import S3Client
+from api.client.s3 import S3Client, call_iam
 from api.minio.users.export import Export, ExportedKey, read_export
 from api.minio.users.plan import UserPlan
 from cluster.errors import Refused

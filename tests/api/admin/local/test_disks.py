@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner, Result
 
-from api.admin.local.add_disk import find_unfinished
+from api.admin.local.disks import find_unfinished
 from api.cli.main import main
 from api.host.run import _with_chunkds
 from cluster.config import FILE_NAME, Config, load

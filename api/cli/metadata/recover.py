@@ -1,29 +1,36 @@
-"""What `trilith recover` prints: what it has found, what cannot come back, and what the operator does next."""
+"""`trilith recover`, and its report: what it has found, and what cannot come back."""
 
-import shlex
+import os
+import sys
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import redirect_stdout
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from urllib.parse import urlsplit
+from typing import Any
 
 import click
 
-from api.backup.verified import Verified
-from api.cli.output import print_json, table
+from api.cli.local.host_options import absolute_folders, member_folders
+from api.cli.local.up import start_and_report
+from api.cli.options import directory_argument, json_option, plan_option, yes_option
+from api.cli.output import confirm, print_json, say, table
+from api.client.endpoint import directory_of
 from api.client.progress import shown
+from api.host.spec import HostSpec
 from api.http.timestamps import iso_time
 from api.operator.status.report import listed
-from api.recovery.census import Census
-from api.recovery.losses import LOSSES_FILE, Losses
-from api.recovery.quorum import Voters
-from api.recovery.remains import Remains, free_aside
-from cluster.local.create import Shape
-from cluster.local.hints import other_cluster, program
-from cluster.local.restored import OldDisk
-from cluster.local.setup import Secrets, Setup, named_files, unpack_setup
+from api.recovery import steps
+from api.recovery.losses import LOSSES_FILE
+from api.recovery.recover import Findings, RecoveryOptions, Review, recovered
+from cluster.config import FILE_NAME, Identity, load
+from cluster.exit_codes import CommandExit
+from cluster.local.hints import other_cluster
+from cluster.local.public import advice_for
+from cluster.local.restored import MADE_FILE, RECOVERING
+from cluster.local.setup import named_files, unpack_setup
+from cluster.local.supervisor import supervisor_pid
 from cluster.text import plural
-from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.rebuild.logs import Position
 from metaraft.recovery.sources import Source
 
@@ -37,49 +44,82 @@ _CONTENT = {
 }
 
 
-@dataclass(frozen=True)
-class Server:
-    """The arguments and the root user of `trilith server`."""
-
-    folders: tuple[str, ...]
-    root_name: str
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
-@dataclass(frozen=True)
-class Findings:
-    """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
-    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known."""
+_PORT = click.IntRange(0, 65535)
 
-    found: Remains
-    state: Verified
-    disks: dict[str, Path]
-    census: Census
-    setup: Setup | None
-    secrets: Secrets | None
-    voters: Voters | None
-    shape: Shape
-    key_file: Path | None
-    has_root: bool
-    backup: str | None
-    losses: Losses
-    server: Server | None
 
-    @property
-    def missing_disks(self) -> list[OldDisk]:
-        return [one for one in self.state.disks if one.state != "removed" and one.disk_id not in self.disks]
+@click.command()
+@directory_argument(required=True)
+@click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="A disk of the old cluster, unless DIRECTORY knows it; once for each.",
+)
+@click.option(
+    "--member-dir",
+    multiple=True,
+    metavar="FOLDER",
+    callback=member_folders,
+    help="A folder for metadata members, which may have old ones; once for each drive.",
+)
+@click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")
+@click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
+@click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
+@click.option("--lose-encrypted", is_flag=True, help="Go on although encrypted objects will be unreadable.")
+@click.option(
+    "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, and not the newest."
+)
+@click.option("--address", help="Where other hosts reach this one (default: as before).")
+@click.option("--port", type=_PORT, help="S3 and native objects (default: as before).")
+@click.option("--admin-port", type=_PORT, help="Operator API (default: as before).")
+@click.option("--force", is_flag=True, help="Go on although a majority of the members looks intact.")
+@plan_option
+@yes_option
+@json_option
+def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
+    """Make a working cluster in DIRECTORY from what is left of a lost one, and start it.
 
-    @property
-    def is_whole(self) -> bool:
-        """Whether all disks, objects and keys are here, and no damaged source may have had a later state."""
-        is_damaged = any(one.damage for one in self.found.sources)
-        has_keys = all(one.opens for one in self.state.named_keys)
-        return has_keys and not (self.missing_disks or self.census.unreadable or is_damaged)
+    It takes the newest metadata among the members, the mirrors on the disks and a backup. If all are damaged, it
+    saves what verifies. It first shows what comes back, and asks. The old files are kept.
+    If it was interrupted, run it again.
 
-    @property
-    def other_hosts(self) -> list[str]:
-        """The addresses of the other hosts that had a member or a missing disk."""
-        hosts = {*(self.voters.hosts.values() if self.voters else ()), *(one.host for one in self.missing_disks)}
-        return sorted(hosts - {"", self.setup.host if self.setup else ""})
+    \b
+    Exit codes: 0 all disks and objects are back; 8 some are missing, or a source is damaged.
+    """
+
+    def ask() -> None:
+        if not yes:
+            confirm("nothing was changed; --yes goes on without this question")
+
+    options, folder, code = RecoveryOptions(**given), directory_of(directory), 0
+    with recovered(folder, options, Review(partial(print_findings, as_json=as_json), ask)) as plan:
+        if not options.plan:
+            with redirect_stdout(sys.stderr if as_json else sys.stdout):
+                code = _start(folder.resolve(), plan, options)
+    sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
+
+
+def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
+    code = 0
+    config = load(folder / FILE_NAME)
+    click.echo(f"made cluster {config.cluster_id} in {folder}")
+    if os.path.exists(plan.aside):
+        click.echo(f"the old configuration and keys are in {plan.aside}")
+    if supervisor_pid(folder) is None:
+        code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=options.admin_port))
+    for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
+        say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
+        code = code or CommandExit.INCOMPLETE
+    if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
+        say(advice)
+    click.echo("\n".join(("Next:", *plan.advice)))
+    (folder / RECOVERING / MADE_FILE).unlink()
+    return code
 
 
 def print_findings(findings: Findings, *, as_json: bool) -> None:
@@ -216,43 +256,3 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
             yield f"The settings name the file {name}, which this host lacks."
     if setup.host not in ("", new := findings.shape.address):
         yield f"This host had the address {setup.host}, and will {f'use {new}' if new else 'have none'}; see --address."
-
-
-def next_steps(findings: Findings) -> Iterator[str]:
-    """Lines that say what to do after the start, each followed by its commands."""
-    folder, missing = shlex.quote(str(findings.found.folder)), findings.missing_disks
-
-    def command(words: str) -> str:
-        return f"    {program()} {words} --dir {folder}"
-
-    if findings.losses.counts:
-        yield "  Read what is lost, and open what was closed, before lifecycle rules expire hidden versions:"
-        yield f"    cat {shlex.quote(str(free_aside(findings.found.folder) / LOSSES_FILE))}"
-    if others := findings.other_hosts:
-        options = "" if findings.shape.address else " --address ADDRESS"
-        options += " --members 5" if findings.voters and len(findings.voters.hosts) > Shape.members else ""
-        yield "  Let the other hosts, or new ones, join. Add their old disks to the printed line by --disk:"
-        if findings.state.snapshot.level < RESIZE_LEVEL:
-            yield command(f"level --raise {RESIZE_LEVEL}")
-        yield command(f"host add --count {len(others)}{options}")
-    if missing:
-        yield "  Add each missing disk that turns up on this host, and each new drive:"
-        yield command("disk add FOLDER")
-    if "backup" in findings.census.unreadable:
-        yield "  Fill in the content that only the backup has:"
-        yield command(f"backup check --repair --from {shlex.quote(findings.backup or '')}")
-    if missing:
-        yield "  Remove the disks that are lost for good:"
-        yield from (command(f"disk remove {disk.node}") for disk in missing)
-    url, former = (findings.setup.config.s3.public_url, findings.setup.host) if findings.setup else ("", "")
-    if urlsplit(url).hostname in {*others, former} - {findings.shape.address}:
-        yield f"  The public URL {url} is not that of this host. If no host returns with that address, change it:"
-        yield command("settings set s3.public_url=URL")
-    yield "  Replication, notifications, expiry, backups and the freeing of space are paused. When the data is right:"
-    yield command("resume")
-    if server := findings.server:
-        yield f"  Stop it, and start your server with its usual options and variables (root is {server.root_name}):"
-        yield f"    {program()} down {folder}"
-        yield f"    {program()} server {shlex.join(server.folders)}"
-        if findings.missing_disks:
-            yield "  Give it each new drive too, after `trilith disk add`."

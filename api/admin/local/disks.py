@@ -1,34 +1,31 @@
-"""`trilith disk add`: a new chunk daemon on this host joins the running cluster.
+"""Adds a chunk daemon on this host to the running cluster, and changes or removes one.
 
-The command first runs the steps of `api.host.new_node`. Then the supervisor starts the process, and the command
-registers the disk with its daemon's address, by which APIs and stewards find the disk. If the command is interrupted at
-any point, repeating it completes the node.
+An addition first runs the steps of `api.host.new_node`. Then the supervisor starts the process, and the disk is
+registered with its daemon's address, by which APIs and stewards find the disk. If an addition is interrupted at any
+point, repeating it completes the node.
 
-On a host without the keys of a member, API or steward, the command only sets up the daemon. `--remote` then registers
-the daemon from another host.
+On a host without the keys of a member, API or steward, an addition only sets up the daemon. `register_remote` then
+registers the daemon from another host.
 """
 
-import os
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
-import click
 import msgspec
 import trio
 
-from api.admin.action import Admin
+from api.admin.action import UNOBSERVED, Admin, Observer, Plan
 from api.admin.disks.add import apply_addition, plan_addition
 from api.admin.disks.listing import listed
 from api.admin.disks.movement import rebalancing
+from api.admin.disks.requests import carry_out, report_outcome
 from api.admin.local.replace_disk import pid_file, wait_started
+from api.admin.schema import DiskRemoval, DiskRequest
 from api.admin.session import administer, operate
-from api.cli.disks.commands import WEIGHT
-from api.cli.disks.requests import Printer, takes_printer
-from api.cli.grammar import Renamed, variant
-from api.cli.options import config_of, dir_option, plan_option
-from api.cli.output import say
 from api.data.nodes import Nodes
 from api.data.space import awaited_disks, disks_in_use
+from api.host.background import wait_until
 from api.host.new_node import add_node, claim_folder, has_disk, plan_node
 from api.host.owner import prepare_folder
 from api.recovery.remains import Remains, find_sources, free_aside, move_aside, old_settings
@@ -40,11 +37,12 @@ from chunkd.store.layout import read_format
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import operator_identity, speaks_tcp
-from cluster.local.hints import recover
+from cluster.local.hints import recover, status
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.local.role_logs import last_reason
-from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start, wait_until_stored
+from cluster.local.sections import remove_section
+from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_end, ask_to_start, wait_until_stored
 from cluster.local.weights import weight_for
 from cluster.ports import is_taken
 from cluster.process import read_pid
@@ -56,138 +54,35 @@ _LEVEL = 2
 """Feature level at which the metadata knows the addresses of disks."""
 
 
-discard_option = click.option(
-    "--discard-newer", is_flag=True, help="After a recovery: go on although old files have changes that it lacks."
-)
+class NewDisk(NamedTuple):
+    """What an operator has chosen for a new disk. `plan_node` gives each missing value its default."""
+
+    name: str | None = None
+    directory: str | None = None
+    zone: str | None = None
+    weight: int | None = None
+    listen: str | None = None
 
 
-@click.command(short_help="Add a chunk daemon on this host.")
-@click.argument("name", required=False)
-@click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
-@click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
-@click.option("--weight", type=WEIGHT, help="Its share of the chunks (default: by its size).")
-@click.option(
-    "--socket",
-    "listen",
-    cls=Renamed,
-    formerly="--listen",
-    metavar="SOCKET",
-    help="Where its process listens: tcp:HOST:PORT or unix:PATH (default: like the others here).",
-)
-@click.option(
-    "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
-)
-@discard_option
-@plan_option
-@dir_option(name="directory_option")
-@takes_printer
-def add(
-    name: str | None,
-    directory: str | None,
-    zone: str | None,
-    weight: int | None,
-    listen: str | None,
-    remote: str | None,
-    discard_newer: bool,
-    plan: bool,
-    directory_option: str | None,
-    printer: Printer,
-) -> None:
-    """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
-
-    If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
-    """
-    config = config_of(directory_option)
-    if remote is None and directory is not None:
-        prepare_folder(Path(config.home), Path(config.home, directory), plan=plan)
-    if remote is not None:
-        if name is None:
-            raise click.UsageError("--remote needs the name of the disk")
-        zone = zone or _zone_at(config, remote) or name
-        _register(
-            config,
-            ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone),
-            weight,
-            printer,
-            plan=plan,
-        )
-    elif directory is None or _adopt_old(
-        config, config.path(directory), printer, plan=plan, discard_newer=discard_newer
-    ):
-        add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan, printer=printer)
-
-
-def _adopt_old(config: Config, folder: Path, printer: Printer, *, plan: bool, discard_newer: bool) -> bool:
-    """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if that was only
-    planned. Raises Refused (NewerState, DiskInUse)."""
-    restored = find_restored(Path(config.base))
-    if restored is None:
-        return True
-    if not has_format(folder):
-        if old := old_settings(folder, restored.snapshot.cluster_id):
-            printer.line(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
-            if not plan:
-                move_aside(folder, free_aside(folder), old)
-        return not (old and plan)
-    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
-        return True
-    if not discard_newer:
-        found = Remains(folder, None, {folder: disk})
-        found.sources = find_sources(found)
-        again = recover(config.base, [str(folder)], options=("--from", disk.cluster_id))
-        advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
-        refuse_newer(found, config.cluster_id, restored.snapshot, advice)
-    if plan:
-        printer.line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
-    else:
-        adopt(folder, config.cluster_id)
-    return not plan
-
-
-def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk | None:
-    """The one of these disks that is in the folder."""
-    with suppress(Refused, OSError):
-        disk_id = directory and read_format(config.path(directory)).disk_id
-        return next((disk for disk in disks if disk.disk_id.hex() == disk_id), None)
-    return None
-
-
-def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    if text is not None and "/" not in text and not Path(text).is_dir():
-        raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
-    return text and os.path.abspath(text)
-
-
-add_disk = variant(
-    add,
-    """Add a disk of this host, while the cluster runs.
-
-    FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
-    spreads to the disk by itself. After a recovery, FOLDER may be a disk of the old cluster.
-
-    If the command was interrupted, run it again.
-    """,
-    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
-    click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
-    *("zone", "weight", "listen", "remote", "discard_newer", "plan"),
-)
+def add_folder(config: Config, new: NewDisk, observer: Observer, *, plan: bool, discard_newer: bool) -> None:
+    """As `add_daemon`, for a folder that an operator has named. After a recovery it may be a disk of the old
+    cluster."""
+    if new.directory is not None:
+        prepare_folder(Path(config.home), Path(config.home, new.directory), plan=plan)
+        if not _adopt_old(config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer):
+            return
+    add_daemon(config, new, observer, plan=plan)
 
 
 def add_daemon(
-    config: Config,
-    name: str | None,
-    listen: str | None,
-    zone: str | None,
-    *,
-    directory: str | None = None,
-    weight: int | None = None,
-    plan: bool = False,
-    is_admitted: bool = False,
-    printer: Printer | None = None,
+    config: Config, new: NewDisk, observer: Observer = UNOBSERVED, *, plan: bool = False, is_admitted: bool = False
 ) -> None:
-    """Add a chunk daemon on this host, as `trilith disk add` does. A disk that `is_admitted` by an invitation may still
-    be registered for a lost host."""
-    printer = printer or Printer()
+    """Set up a chunk daemon on this host, start it, and register its disk. With `plan`, only describe that.
+
+    A disk that `is_admitted` by an invitation may still be registered for a lost host. Raises Refused if the name or
+    the folder cannot be used, and Unavailable (NotStarted) if the daemon does not respond.
+    """
+    name, directory, zone, weight, listen = new
     may_register = _may_register(config)
     info, scale = _read_space(config) if may_register else (None, [])
     if info and (
@@ -220,21 +115,21 @@ def add_daemon(
     if plan or info is None:  # otherwise the registration warns
         disks = map(_disk, config.chunkd) if info is None else info.disks
         # Only the daemon knows its present disk, so a disk with the same name is no conflict yet.
-        printer.warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
+        observer.warn(plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk(node)))
     in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
     if plan:
         if not is_planned:
             claim_folder(config, node, in_use, only_check=True)
-        printer.line(_describe_plan(config, info, node))
+        observer.line(_describe_plan(config, info, node))
         return
     if not is_planned:
         config, node = add_node(config, node, in_use)
     if info is None:
         joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
-        printer.line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
+        observer.line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
         if not may_register:
             ask_to_start(Path(config.base, RUN_NAME), node.name)
-            printer.line(
+            observer.line(
                 "then register it on a host with the keys of a member: "
                 f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
@@ -243,8 +138,79 @@ def add_daemon(
     wait_until_stored(Path(config.base))  # after a power cut, no registered disk may lack its section
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
         program = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
-        say(f"no supervisor runs here; start {program}")
-    _register(config, node, node.weight, printer)
+        observer.note(f"no supervisor runs here; start {program}")
+    _register(config, node, node.weight, observer)
+
+
+def register_remote(config: Config, new: NewDisk, listen: str, observer: Observer, *, plan: bool) -> None:
+    """Register the disk of a daemon that runs at `listen` on another host. `new` must have a name."""
+    assert new.name is not None
+    zone = new.zone or _zone_at(config, listen) or new.name
+    node = ChunkdConfig(name=new.name, disk_id="", listen=listen, directory="", zone=zone)
+    _register(config, node, new.weight, observer, plan=plan)
+
+
+def change_disk(config: Config, name: str, request: DiskRequest, observer: Observer = UNOBSERVED) -> None:
+    """Set, drain or remove a disk. If this host has the section of a removed disk, also end its process, and delete
+    that section. Raises Refused if the request has a risk that it does not accept."""
+
+    async def on_plan(plan: Plan) -> None:
+        observer.warn(plan)
+
+    report_outcome(administer(config, lambda admin: carry_out(admin, name, request, on_plan)), request, observer.line)
+    node = next((node for node in config.chunkd if node.name == name), None)
+    if isinstance(request, DiskRemoval) and node is not None and not request.plan:
+        _forget(config, node, observer)
+
+
+def _forget(config: Config, node: ChunkdConfig, observer: Observer) -> None:
+    """End the node's process, and remove its section."""
+    is_here = node in local_nodes_only(config).chunkd
+    if is_here and read_pid(pid_file(config, node)) is not None:
+        if ask_to_end(Path(config.base, RUN_NAME), node.name):
+            wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
+        if (pid := read_pid(pid_file(config, node))) is not None:
+            observer.note(f"process {pid} of {node.name} still runs; end it")
+    remove_section(config.base, node.name)
+    if is_here:
+        observer.line(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
+    else:
+        observer.note(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")
+
+
+def _adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool) -> bool:
+    """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if the adoption
+    was only planned. Raises Refused (NewerState) if the disk has changes that the restored cluster lacks."""
+    restored = find_restored(Path(config.base))
+    if restored is None:
+        return True
+    if not has_format(folder):
+        if old := old_settings(folder, restored.snapshot.cluster_id):
+            observer.line(f"the settings of the old cluster {'would go' if plan else 'go'} to {free_aside(folder)}")
+            if not plan:
+                move_aside(folder, free_aside(folder), old)
+        return not (old and plan)
+    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
+        return True
+    if not discard_newer:
+        found = Remains(folder, None, {folder: disk})
+        found.sources = find_sources(found)
+        again = recover(config.base, [str(folder)], options=("--from", disk.cluster_id))
+        advice = f"--discard-newer drops them. To drop all since the recovery instead: `trilith down`, then {again}"
+        refuse_newer(found, config.cluster_id, restored.snapshot, advice)
+    if plan:
+        observer.line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
+    else:
+        adopt(folder, config.cluster_id)
+    return not plan
+
+
+def _returning(config: Config, disks: list[Disk], directory: str | None) -> Disk | None:
+    """The disk in the folder `directory`, if it is one of these `disks`."""
+    with suppress(Refused, OSError):
+        disk_id = directory and read_format(config.path(directory)).disk_id
+        return next((disk for disk in disks if disk.disk_id.hex() == disk_id), None)
+    return None
 
 
 def _zone_at(config: Config, remote: str) -> str | None:
@@ -339,7 +305,9 @@ def _disk(node: ChunkdConfig) -> Disk:
     )
 
 
-def _register(config: Config, node: ChunkdConfig, weight: int | None, printer: Printer, *, plan: bool = False) -> None:
+def _register(
+    config: Config, node: ChunkdConfig, weight: int | None, observer: Observer, *, plan: bool = False
+) -> None:
     """Wait until the daemon responds, and register its disk. Without a `weight`, the disk gets one by its size."""
 
     async def act(admin: Admin) -> bytes:
@@ -347,7 +315,7 @@ def _register(config: Config, node: ChunkdConfig, weight: int | None, printer: P
         chosen = weight_for(status.bytes_total, _scale(info, admin.nodes)) if weight is None else weight
         disk = msgspec.structs.replace(_disk(node), disk_id=status.disk_id, weight=chosen)
         planned = plan_addition(config, info.disks, disk)
-        printer.warn(planned)
+        observer.warn(planned)
         if not plan:
             await apply_addition(admin.meta, planned)
         return disk.disk_id
@@ -359,7 +327,7 @@ def _register(config: Config, node: ChunkdConfig, weight: int | None, printer: P
             raise
         reason = last_reason(config.log_file(node.name))
         raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
-    printer.line(f"{node.name} {'would be' if plan else 'is'} part of the cluster, with disk {disk_id.hex()}")
+    observer.line(f"{node.name} {'would be' if plan else 'is'} part of the cluster, with disk {disk_id.hex()}")
 
 
 async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:

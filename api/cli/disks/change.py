@@ -1,10 +1,11 @@
-"""`trilith disk set` and `trilith disk drain`: change a disk while the cluster runs."""
+"""`trilith disk set`, `drain` and `remove`: change a disk while the cluster runs, on a host or from another machine."""
 
 import click
 
-from api.admin.schema import DiskDrain, DiskRequest, DiskSetting
-from api.cli.disks.requests import Printer, request_on_host, request_remotely, takes_printer
+from api.admin.schema import DiskDrain, DiskRemoval, DiskRequest, DiskSetting
+from api.cli.disks.requests import request_remotely
 from api.cli.options import TEXT, Size, config_of, dir_option, endpoint_option, plan_option, yes_option
+from api.cli.printer import Printer, takes_printer
 from api.client.ports import find_remote_operator
 
 WEIGHT = click.IntRange(0, 2**63 - 1)
@@ -70,10 +71,31 @@ def drain(
     _send(directory, endpoint, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
+@click.command(short_help="Remove a disk that is drained or lost.")
+@click.argument("name", type=TEXT)
+@click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
+@plan_option
+@yes_option
+@dir_option()
+@endpoint_option()
+@takes_printer
+def remove(
+    name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None, printer: Printer
+) -> None:
+    """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
+
+    On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
+    """
+    printer.warning_prefix = "at risk"
+    _send(directory, endpoint, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
+
+
 def _send(
     directory: str | None, endpoint: str | None, name: str, request: DiskRequest, printer: Printer, *, yes: bool
 ) -> None:
     if remote := find_remote_operator(directory, endpoint):
         request_remotely(remote, name, request, printer, yes=yes)
     else:
-        request_on_host(config_of(directory), name, request, printer)
+        from api.admin.local.disks import change_disk  # slow to import, and another machine does not need it
+
+        change_disk(config_of(directory), name, request, printer)

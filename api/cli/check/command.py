@@ -1,0 +1,105 @@
+"""`trilith check`: compares references, replicas and disks of a running cluster."""
+
+import sys
+
+import click
+
+from api.admin.check.lost import plan_deletion
+from api.admin.check.text import describe_objects
+from api.admin.local import check as checks
+from api.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest
+from api.cli.check.remote import check_remotely, wait_for_latest
+from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
+from api.cli.output import confirm, print_json, say
+from api.cli.printer import Printer
+from api.client.names import parse
+from api.client.ports import find_operator, find_remote_operator
+from api.client.progress import shown
+
+
+@click.command()
+@directory_argument()
+@click.option(
+    "--read",
+    is_flag=False,
+    flag_value="",
+    type=TEXT,
+    metavar="[BUCKET[/PREFIX]]",
+    help="First verify the stored bytes, and decrypt the keys: of all objects, or of those named.",
+)
+@click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
+@click.option(
+    "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
+)
+@click.option("--latest", is_flag=True, help="Print the result of the last check from the console or a laptop.")
+@yes_option
+@endpoint_option()
+@json_option
+def check(
+    directory: str | None,
+    read: str | None,
+    repair: bool,
+    delete_lost: bool,
+    latest: bool,
+    yes: bool,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
+
+    \b
+    Exit codes: 0 no differences; 3 no such bucket;
+    5 a daemon did not respond, or something else could not be compared;
+    8 differences, or corrupt replicas without --repair.
+    """
+    if latest:
+        if read is not None or repair or delete_lost or as_json:
+            raise click.UsageError("--latest prints a check with the options that it was started with")
+        sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
+    _require_valid_options(read, endpoint, delete_lost=delete_lost)
+    request, printer = CheckRequest(read, repair, "json" if as_json else "text"), _Printer(as_json=as_json)
+    if read:
+        parse(read)  # refuses an invalid name before anything is sent
+    if not delete_lost and (remote := find_remote_operator(directory, endpoint)):
+        sys.exit(_print_outcome(request, check_remotely(remote, request)))
+    config = config_of(directory)
+    comparison = checks.compare(config, request, printer)
+    report = comparison.report
+    if delete_lost and report.objects_lost:
+        plan = plan_deletion(comparison)
+        if not yes:
+            for line in describe_objects(report, plan.objects):
+                say(line)
+            checks.note_backups(config, report, printer)
+            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(plan.objects)}")
+            confirm("nothing was deleted")
+        report = checks.delete_lost(config, report, plan, printer)
+    code = checks.finish(config, request, report, printer)
+    if as_json:
+        print_json(report)
+    sys.exit(code)
+
+
+class _Printer(Printer):
+    def line(self, text: str) -> None:
+        (say if self.as_json else click.echo)(text)
+
+
+def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
+    if read and read.startswith(("/", ".")):
+        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
+    if read and delete_lost:
+        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
+    if delete_lost and endpoint is not None:
+        raise click.UsageError("--delete-lost needs a shell on any host of the cluster, and excludes --endpoint")
+
+
+def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
+    """Print the output of a check that a host has run, and return its exit code."""
+    for note in done.notes:
+        say(shown(note))
+    if request.format == "json":
+        click.echo(done.report.encode(), nl=False)
+    else:
+        click.echo("\n".join(map(shown, done.report.splitlines())))
+    return CHECK_EXITS[done.state]

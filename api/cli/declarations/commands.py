@@ -1,0 +1,81 @@
+"""`trilith apply` and `trilith export`."""
+
+from pathlib import Path
+
+import click
+
+from api.cli.options import config_of, plan_option, reaches_operator
+from api.cli.output import print_json, say
+from api.cli.shell.names import complete_file
+from api.client.http import decode
+from api.client.ports import find_operator
+from api.client.progress import shown
+from api.declarations.file.applying import apply_file, patient_client
+from api.declarations.file.writing import toml_of, with_secrets_in
+from api.declarations.schema import Exported
+
+
+@click.command()
+@click.argument("file", shell_complete=complete_file)
+@plan_option
+@reaches_operator
+def apply(file: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Set up buckets, users, keys and targets from a TOML file.
+
+    The whole file is checked before anything is changed. What it does not name stays as it is, so the command deletes
+    no bucket, user or object, and can be repeated. It needs the root key.
+
+    \b
+    [bucket.photos]
+    versioning = true
+    [user.app]
+    rights = { photos = ["read", "write", "list"] }
+    [key.app-key]
+    user = "app"
+    secret = { env = "APP_SECRET" }
+    """
+    apply_file(file, lambda: find_operator(directory, endpoint), plan=plan, as_json=as_json)
+
+
+@click.command()
+@click.option(
+    "--secrets",
+    "folder",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="FOLDER",
+    help="Write the secrets to files in this folder. Works only on a host of the cluster.",
+)
+@reaches_operator
+def export(folder: Path | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the buckets, users, keys and targets as a file for `trilith apply`.
+
+    The file has no secret and no object. It needs the root key.
+
+    \b
+    trilith export > site.toml
+    trilith export --secrets secrets > site.toml  for another cluster
+    """
+    if folder is None:
+        with patient_client(find_operator(directory, endpoint)) as client:
+            found = decode(client.call("GET", "/declaration"), Exported)
+    elif endpoint is not None:
+        raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
+    else:
+        found = _export_with_secrets(directory)
+        found.declaration = with_secrets_in(folder, found.declaration)
+    print_json(found) if as_json else click.echo(toml_of(found.declaration), nl=False)
+    for warning in found.warnings:
+        say(f"note: {shown(warning)}")
+
+
+def _export_with_secrets(directory: str | None) -> Exported:
+    from api.admin.session import operate  # these are slow to import
+    from api.declarations.export import export as read
+    from api.declarations.site import Site
+    from cluster.identity import read_cluster_keys, read_credentials
+    from cluster.sealing import Sealer
+
+    config = config_of(directory)
+    sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
+    root = read_credentials(config.path(config.identity.credentials)).account_id
+    return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root), with_secrets=True))

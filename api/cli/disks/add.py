@@ -1,0 +1,92 @@
+"""`trilith disk add` and `trilith disk replace`: put a new drive of this host into use."""
+
+import os
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.admin.local.disks import NewDisk, add_folder, register_remote
+from api.admin.local.replace_disk import replace_disk
+from api.cli.disks.change import WEIGHT
+from api.cli.grammar import Renamed, variant
+from api.cli.local.host_options import discard_option
+from api.cli.options import config_of, dir_option, plan_option
+from api.cli.printer import Printer, takes_printer
+
+
+@click.command(short_help="Add a chunk daemon on this host.")
+@click.argument("name", required=False)
+@click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
+@click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
+@click.option("--weight", type=WEIGHT, help="Its share of the chunks (default: by its size).")
+@click.option(
+    "--socket",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    metavar="SOCKET",
+    help="Where its process listens: tcp:HOST:PORT or unix:PATH (default: like the others here).",
+)
+@click.option(
+    "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
+)
+@discard_option
+@plan_option
+@dir_option(name="directory_option")
+@takes_printer
+def add(
+    remote: str | None, discard_newer: bool, plan: bool, directory_option: str | None, printer: Printer, **given: Any
+) -> None:
+    """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
+
+    If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
+    """
+    config, new = config_of(directory_option), NewDisk(**given)
+    if remote is None:
+        add_folder(config, new, printer, plan=plan, discard_newer=discard_newer)
+    elif new.name is None:
+        raise click.UsageError("--remote needs the name of the disk")
+    else:
+        register_remote(config, new, remote, printer, plan=plan)
+
+
+def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and "/" not in text and not Path(text).is_dir():
+        raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
+    return text and os.path.abspath(text)
+
+
+add_disk = variant(
+    add,
+    """Add a disk of this host, while the cluster runs.
+
+    FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
+    spreads to the disk by itself. After a recovery, FOLDER may be a disk of the old cluster.
+
+    If the command was interrupted, run it again.
+    """,
+    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
+    click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
+    *("zone", "weight", "listen", "remote", "discard_newer", "plan"),
+)
+
+
+@click.command(short_help="Replace a lost disk by a new one in the same place.")
+@click.argument("name")
+@dir_option()
+@click.option(
+    "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
+)
+@click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
+@plan_option
+@takes_printer
+def replace(
+    name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan: bool, printer: Printer
+) -> None:
+    """Replace the disk NAME with a new, empty one.
+
+    Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
+    way, with all its chunks.
+    """
+    replace_disk(config_of(directory), name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)

@@ -1,0 +1,140 @@
+"""`trilith join` and `trilith autojoin`: make this host part of a cluster."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.grammar import Renamed
+from api.cli.local.host_options import (
+    apis_option,
+    apply_option,
+    discard_option,
+    disk_option,
+    host_spec,
+    public_options,
+    root_key_option,
+    warn_of_minio_variables,
+)
+from api.cli.options import directory_argument
+from api.cli.output import say
+from api.client.endpoint import directory_of
+from api.host.joining.autojoin import run_listed_host
+from api.host.joining.join import complete_join, start_supervisor, write_host
+from api.host.joining.protocol import decode_token
+from api.host.joining.shared_secret import read_secret
+from api.host.owner import start_as_owner
+from api.host.spec import HostSpec
+from cluster.exit_codes import CommandExit
+from cluster.installed import restarting_if_replaced
+from cluster.linux import require_linux
+from cluster.local.listed_hosts import read_hosts
+from cluster.local.owner import act_as_owner
+from cluster.local.sudo import readable
+from cluster.local.takeover import refuse_minio_data
+
+_STDIN = "-"
+_LISTENS = ("listen", "admin_listen")  # a container may pass an empty variable for each
+
+
+@click.command()
+@click.argument("token")
+@directory_argument()
+@click.option(
+    "--address",
+    cls=Renamed,
+    formerly="--listen",
+    help="Where other hosts reach this one (default: as it reaches them).",
+)
+@disk_option
+@click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
+@apis_option
+@discard_option
+def join(
+    token: str,
+    directory: str | None,
+    address: str | None,
+    disks: tuple[str, ...],
+    zone: str | None,
+    apis: int | None,
+    discard_newer: bool,
+) -> None:
+    """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
+    (default ./data).
+
+    After a recovery, and in place of a lost host, --disk also takes the old disks with their data.
+
+    If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
+    see command lines.
+    """
+    require_linux()
+    known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
+    folder = directory_of(directory).resolve()
+    start_as_owner(HostSpec(folders=(folder,), disks=disks))
+    refuse_minio_data([folder, *disks])
+    write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
+    say("starting the processes of this host")
+    start_supervisor(folder)
+    if not complete_join(known, folder, apis, click.echo):
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+@click.command()
+@directory_argument()
+@click.option(
+    "--hosts",
+    envvar="TRILITH_HOSTS",
+    required=True,
+    help="Names or addresses of all hosts, with commas (or TRILITH_HOSTS). A value with a / is a file with them, which "
+    "may grow.",
+)
+@click.option(
+    "--secret-file",
+    envvar="TRILITH_SECRET_FILE",
+    required=True,
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="File with a secret of at least 32 characters, the same on all hosts (or TRILITH_SECRET_FILE).",
+)
+@click.option(
+    "--settings",
+    envvar="TRILITH_SETTINGS",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
+    "TRILITH_SETTINGS). The host keeps its HTTPS settings unless the file names them.",
+)
+@apply_option
+@disk_option
+@root_key_option
+@public_options
+@click.option(
+    "--s3-listen",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    metavar="ADDRESS",
+    help="Address of the object port (default 127.0.0.1).",
+)
+@click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
+@click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
+@restarting_if_replaced()
+def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Path | None, **options: Any) -> None:
+    """Run this host of a cluster that its hosts form by themselves, with its files in DIRECTORY (default ./data), until
+    Ctrl-C.
+
+    All hosts run this command with the same list and the same secret. They create a cluster when all of them are empty.
+    A host that is added to the list, or has lost its folder, joins by itself.
+    """
+    require_linux()
+    read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
+    read_secret(secret_file)
+    if options["apply_file"]:
+        from api.declarations.file.reading import read_declaration  # slow to import
+
+        read_declaration(options["apply_file"])
+    spec = host_spec(directory_of(directory), options | {name: options[name] or None for name in _LISTENS})
+    act_as_owner(spec.folder, starts=True)
+    secret_file, settings = readable(secret_file), readable(settings)  # before root's rights are dropped
+    spec = start_as_owner(spec, serves=True)
+    warn_of_minio_variables()
+    sys.exit(run_listed_host(spec, hosts, secret_file, settings))

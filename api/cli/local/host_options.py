@@ -1,0 +1,175 @@
+"""The options of the commands that create or start a host, and the `HostSpec` that these options stand for."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.grammar import Renamed
+from api.cli.options import with_options
+from api.client.endpoint import require_endpoint
+from api.host.first_start import ROOT_VARIABLES, means_address
+from api.host.spec import HostSpec
+from api.terminal import say
+from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
+from cluster.local.create import Shape
+from cluster.local.public import PublicAccess
+from cluster.local.takeover import (
+    cluster_folder,
+)
+from cluster.ports import (
+    is_loopback,
+)
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+def absolute_folders(_context: click.Context, _option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+    """The callback of an option that names folders."""
+    return tuple(dict.fromkeys(map(os.path.abspath, folders)))
+
+
+def member_folders(context: click.Context, option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+    """The callback of --member-dir. MinIO would take a member beside its own files for a bucket."""
+    return absolute_folders(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
+
+
+disk_option = click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
+)
+
+
+member_dir_option = click.option(
+    "--member-dir",
+    multiple=True,
+    metavar="FOLDER",
+    callback=member_folders,
+    help="A folder for metadata members; once for each drive (default: DIRECTORY).",
+)
+
+
+root_key_option = click.option(
+    "--root-key-file",
+    envvar="TRILITH_ROOT_KEY_FILE",
+    type=_FILE,
+    help=f"JSON with the root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: random).",
+)
+
+
+def public_options[F: Callable[..., Any]](function: F) -> F:
+    """The options that `take_public_access` reads."""
+    options = (
+        click.option("--public-url", metavar="URL", help="Serve other machines over TLS: https://NAME:9000."),
+        click.option("--tls-cert", type=_FILE, help="The certificate for clients (default: the cluster issues one)."),
+        click.option("--tls-key", type=_FILE, help="The private key of that certificate."),
+        click.option("--tls-name", multiple=True, metavar="NAME", help="A further name for an issued certificate."),
+    )
+    return with_options(function, options)
+
+
+def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
+    """Remove the values of `public_options` from the given ones. Raises UsageError, Refused (BadEndpoint)."""
+    url, certificate, key = (given.pop(name, None) for name in ("public_url", "tls_cert", "tls_key"))
+    names = tuple(given.pop("tls_name", ()))
+    if url is None:
+        if certificate or key or names:
+            raise click.UsageError("--tls-cert, --tls-key and --tls-name need --public-url")
+        return None
+    if not url.startswith("https://"):
+        raise click.UsageError("--public-url is like https://s3.example.com:9000")
+    if (certificate is None) != (key is None) or (certificate and names):
+        raise click.UsageError("give both --tls-cert and --tls-key, or neither and any number of --tls-name")
+    return PublicAccess(require_endpoint(url), names, certificate, key)
+
+
+address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
+
+
+apply_option = click.option(
+    "--apply",
+    "apply_file",
+    envvar="TRILITH_APPLY",
+    type=click.Path(exists=True, dir_okay=False),
+    help="At each start, apply this file of `trilith apply` (or TRILITH_APPLY).",
+)
+
+
+copies_option = click.option(
+    "--copies",
+    type=click.IntRange(1, 5),
+    help="Replicas of each object in a new cluster (default 3, or as many as it has disks).",
+)
+
+
+apis_option = click.option(
+    "--apis",
+    type=click.IntRange(1, HOST_APIS_MAX),
+    help="API processes of this host, sharing the ports (default: one for two cores; `server` follows the load).",
+)
+
+
+def shape_options[**P, R](
+    chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
+) -> Callable[[Callable[P, R]], Callable[P, R]]:
+    """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
+    option. `has_own_listen` is for a command in which --listen is more than the former name of --s3-listen."""
+    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
+    options = (
+        click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
+        click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
+        apis_option,
+        click.option(
+            "--transport",
+            type=click.Choice(["unix", "tcp"]),
+            help="Between processes: Unix sockets (default), or loopback TCP with mutual TLS.",
+        ),
+        click.option(
+            "--port", type=click.IntRange(0, 65535), help="S3 and native objects (default 9000; 0: any free one)."
+        ),
+        click.option(
+            "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
+        ),
+        click.option(
+            "--s3-listen",
+            "listen",
+            metavar="ADDRESS",
+            help="Address of the object port (default 127.0.0.1).",
+            **renamed,
+        ),
+        click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
+        click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
+    )
+    return lambda function: with_options(function, options)
+
+
+def host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:
+    """The spec for the values of these options. Raises UsageError if they contradict each other for a new cluster."""
+    if (former := given.pop("former_listen", None)) is not None:  # --listen of `init` has had two meanings
+        is_address = means_address(former) and not given["insecure_listen"] and given["transport"] != "unix"
+        given["address" if is_address else "listen"] = former
+    public, members = take_public_access(given), given.pop("members", None)
+    spec = HostSpec(folders=(folder,), public=public, members=members and int(members), **given)
+    if is_new and spec.disks and spec.chunkds not in (None, len(spec.disks)):
+        raise click.UsageError("each --disk has one chunk daemon; leave out --chunkds")
+    if is_new and public and not (public.loopback or is_loopback(spec.listen or Shape.listen)):
+        raise click.UsageError("--public-url opens the object port with TLS; leave out --s3-listen")
+    if is_new and spec.address is not None and spec.transport == "unix":
+        raise click.UsageError("other hosts cannot reach Unix sockets; leave out --transport")
+    return spec
+
+
+def warn_of_minio_variables() -> None:
+    if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
+        say(f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO")
+
+
+discard_option = click.option(
+    "--discard-newer", is_flag=True, help="After a recovery: go on although old files have changes that it lacks."
+)

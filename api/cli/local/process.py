@@ -1,0 +1,69 @@
+"""`trilith process`: the single processes of this host, and their certificates."""
+
+import click
+
+from api.admin.local.processes import require_own_node, start_process, stop_process
+from api.cli.options import config_of, dir_option
+from api.cli.output import say
+from api.cli.printer import Printer
+from api.host.sharing import certify_node
+from cluster import identity
+from cluster.config import CHUNK_DAEMON, role_of
+
+
+@click.command()
+@click.argument("name")
+@dir_option("the cluster")
+@click.option("--new", is_flag=True, help="For a disk that `trilith disk add` will add on another host.")
+@click.option("--renew", is_flag=True, help="Replace them; the running process uses them for new connections.")
+def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
+    """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
+    config = config_of(directory)
+    role = CHUNK_DAEMON if new else role_of(config.role(name))
+    folder = config.path(config.identity.tls)
+    if not (folder / "ca.pem").exists():
+        identity.make_ca(folder, config.cluster_id)
+        say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
+    made = renew or not (folder / f"{name}.pem").exists()
+    certify_node(config, name, role, renew=renew)
+    verb = "made" if made else "there already:"
+    click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
+    if role == "api":
+        click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
+    elif role == "api.steward":
+        click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
+
+
+_force = click.option("--force", is_flag=True, help="Even if writes or reads then fail.")
+
+
+@click.command()
+@click.argument("name")
+@_force
+@dir_option("the cluster")
+def stop(name: str, force: bool, directory: str | None) -> None:
+    """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
+    config = require_own_node(config_of(directory), name)
+    stop_process(config, name, force=force)
+    click.echo(f"{name} is stopped; `trilith process start {name}` starts it")
+
+
+@click.command()
+@click.argument("name")
+@dir_option("the cluster")
+def start(name: str, directory: str | None) -> None:
+    """Start the process NAME of this host, after `trilith process stop` or a repair."""
+    start_process(require_own_node(config_of(directory), name), name, Printer())
+    click.echo(f"{name} runs")
+
+
+@click.command()
+@click.argument("name")
+@_force
+@dir_option("the cluster")
+def restart(name: str, force: bool, directory: str | None) -> None:
+    """Restart the process NAME of this host, with the programs that are installed now. Returns when it is ready."""
+    config = require_own_node(config_of(directory), name)
+    stop_process(config, name, force=force)
+    start_process(config, name, Printer())
+    click.echo(f"{name} runs again")

@@ -1,0 +1,212 @@
+"""`trilith init`, `up`, `down` and `service`: create, run and stop the cluster of this host."""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.grammar import Renamed
+from api.cli.local.host_options import (
+    address_option,
+    apply_option,
+    copies_option,
+    disk_option,
+    host_spec,
+    member_dir_option,
+    public_options,
+    root_key_option,
+    shape_options,
+    warn_of_minio_variables,
+)
+from api.cli.options import directory_argument, yes_option
+from api.cli.output import confirm
+from api.client import known_clusters
+from api.client.endpoint import directory_of
+from api.host import foreground, readiness
+from api.host.background import change_address, refuse_if_running, start_detached, stop_cluster, warning_before_stop
+from api.host.first_start import advice_for_clients, create_cluster
+from api.host.owner import start_as_owner
+from api.host.run import apply_at_start, run
+from api.host.spec import HostSpec
+from api.terminal import say
+from cluster.config import FILE_NAME, load
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+from cluster.local.endpoints import read_endpoints
+from cluster.local.hints import program
+from cluster.local.hosts import (
+    local_nodes_only,
+    own_host,
+)
+from cluster.local.owner import act_as_owner
+from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.systemd import unit
+from cluster.local.takeover import (
+    has_cluster,
+    refuse_minio_data,
+)
+from cluster.local.waiting import refuse_waiting_host
+from cluster.work_folder import live_folder
+
+
+@click.command()
+@directory_argument()
+@address_option
+@click.option("--listen", "former_listen", hidden=True)
+@disk_option
+@member_dir_option
+@root_key_option
+@public_options
+@copies_option
+@shape_options(has_own_listen=True)
+def init(directory: str | None, **options: Any) -> None:
+    """Create a cluster in DIRECTORY (default ./data) without starting it.
+
+    With --address, it is the first host of several: see `trilith host add`. Only programs of this host reach it, unless
+    you give --public-url.
+    """
+    folder = directory_of(directory)
+    made = create_cluster(start_as_owner(host_spec(folder, options)))
+    click.echo(f"made cluster {made.cluster_id} in {made.base}")
+    if own_host(made):
+        where = shlex.quote(str(folder))
+        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
+
+
+@click.command()
+@directory_argument()
+@click.option("--detach", is_flag=True, help="Run in the background; return when it is ready, or say what is missing.")
+@click.option("--address", help="Where other hosts reach this one: at the first start, or after it has changed.")
+@click.option(
+    "--peer",
+    "peers",
+    metavar="ADDRESS",
+    multiple=True,
+    help="The new address of another host, if most have changed; repeatable.",
+)
+@disk_option
+@member_dir_option
+@root_key_option
+@public_options
+@copies_option
+@apply_option
+@shape_options()
+def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: Any) -> None:
+    """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
+
+    If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
+    init`. With a new --address or --peer, a host that runs already restarts its processes.
+
+    \b
+    Exit codes with --detach: 0 ready, or only other hosts are missing;
+    5 this host does not serve; 8 it serves, but something is missing.
+    """
+    folder = directory_of(directory)
+    spec = start_as_owner(host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)
+    warn_of_minio_variables()
+    refuse_minio_data([folder, *(() if (folder / FILE_NAME).exists() else spec.disks)])
+    if spec.chunkds is not None:
+        refuse_if_running(folder)
+    refuse_unfinished_recovery(folder)
+    if (folder / FILE_NAME).exists():
+        if change_address(live_folder(folder), spec.address, peers, detach=detach):
+            if spec.apply_file:
+                apply_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
+            sys.exit(_report_start(folder))
+    elif peers:
+        raise click.UsageError(f"--peer is for a host of a cluster, and {folder} has none")
+    if detach:
+        sys.exit(start_and_report(spec))
+    run(spec)
+
+
+@click.command()
+@directory_argument()
+@click.option(
+    "--run-as",
+    "user",
+    cls=Renamed,
+    formerly="--user",
+    metavar="ACCOUNT",
+    default="",
+    help="Run as this Unix user (default: the owner of DIRECTORY).",
+)
+@click.option("--edge", metavar="OPTIONS", help="Run an edge instead, with these options of `trilith edge run`.")
+def service(directory: str | None, user: str, edge: str | None) -> None:
+    """Print a systemd unit that runs `trilith up DIRECTORY`, or an edge.
+
+    \b
+    trilith service /srv/trilith | sudo tee /etc/systemd/system/trilith.service
+    sudo systemctl enable --now trilith
+    """
+    folder, executable = directory_of(directory).absolute(), str(Path(sys.executable).with_name("trilith"))
+    if edge is not None:
+        from api.cli.edge.service import unit_of_edge
+
+        click.echo(unit_of_edge(executable, folder, user, edge), nl=False)
+        return
+    if not folder.is_dir():
+        raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
+    drives: list[Path] = []
+    if os.access(folder / FILE_NAME, os.R_OK):
+        config = load(folder / FILE_NAME)
+        drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
+        drives += [config.path(node.directory).parent for node in config.member]  # a replacement writes there
+        drives += [config.path(config.audit.directory)]
+    else:
+        say(f"{folder / FILE_NAME} cannot be read, so the unit waits for no drives but that of {folder}")
+    click.echo(unit(executable, str(folder), user or folder.owner(), drives), nl=False)
+
+
+@click.command()
+@directory_argument()
+@yes_option
+def down(directory: str | None, yes: bool) -> None:
+    """Stop the cluster in DIRECTORY (default ./data).
+
+    If the cluster has several hosts, this stops only this one. If the others need this host, it warns, and on a
+    terminal it asks first.
+    """
+    folder = directory_of(directory)
+    act_as_owner(folder)
+    refuse_waiting_host(folder)
+    if warning := warning_before_stop(folder):
+        say(f"warning: {warning}")
+        if not yes and os.isatty(0) and os.isatty(2):
+            confirm("nothing was stopped")
+    if ended := stop_cluster(folder):
+        click.echo(ended)
+    else:
+        say(f"no cluster runs in {folder}")
+    if directory is None and not (folder / FILE_NAME).exists():  # stopping is too drastic for a guess
+        for other in known_clusters.with_services():
+            say(f"`{program()} down {shlex.quote(str(other))}` stops the one that you have started there")
+
+
+def start_and_report(spec: HostSpec) -> int:
+    """Start this host in the background, and print the outcome. Returns the exit code. Exits if the supervisor does."""
+    try:
+        start_detached(spec)
+    except subprocess.CalledProcessError as exited:
+        say(exited.output)
+        sys.exit(max(exited.returncode, CommandExit.REFUSED))
+    return _report_start(spec.folder)
+
+
+def _report_start(folder: Path) -> int:
+    endpoints, config = read_endpoints(folder, needs_api=False), load(folder / FILE_NAME)
+    if endpoints.missing is not None:
+        say(readiness.describe(endpoints.missing))
+    elif endpoints.operator:
+        objects = foreground.objects_shown(config, endpoints.object)
+        operator = foreground.operator_shown(config, endpoints.operator)
+        click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
+    else:
+        click.echo(f"this host's nodes run: {', '.join(node.name for node in local_nodes_only(config).nodes)}")
+    if advice := advice_for_clients(config, own_host(config)):
+        say(advice)
+    return readiness.exit_code(endpoints.missing)

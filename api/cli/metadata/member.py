@@ -1,0 +1,121 @@
+"""`trilith member`: lists and changes the metadata members."""
+
+import click
+
+from api.admin.local.replace_member import move_leadership, prepare_member, replace_member
+from api.admin.local.voters import add_next_member, remove_member
+from api.admin.session import operate_members
+from api.cli.grammar import Renamed, Verbs
+from api.cli.options import config_of, dir_option, json_option, yes_option
+from api.cli.output import print_json
+from api.cli.printer import Printer
+from api.client.progress import shown
+from cluster.config import FILE_NAME
+from metaraft.members.operator import Member, Operator
+
+_FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
+"""Hidden aliases of options of `replace`."""
+
+
+@click.group(cls=Verbs)
+def member() -> None:
+    """Manage the metadata members, which form the quorum."""
+
+
+@member.command(name="list")
+@dir_option()
+@json_option
+def list_members(directory: str | None, as_json: bool) -> None:
+    """Show the voters, the leader, and the replication lag of each member."""
+    members = operate_members(config_of(directory), Operator.members)
+    if as_json:
+        print_json(members)
+        return
+    for one in members:
+        _print(one)
+
+
+def _print(member: Member) -> None:
+    lacks = "" if not member.lacks else f"  lacks {member.lacks}"
+    error = f"  {shown(member.error)}" if member.error else ""
+    click.echo(
+        f"{member.slot}  {member.name:<12} {member.state:<8} {member.role:<11} {member.incarnation[:12]:<12}  "
+        f"{shown(member.address)}{lacks}{error}"
+    )
+
+
+@member.command()
+@click.option("--socket", default="", metavar="tcp:HOST:PORT", help="Its address (default: a free one on this host).")
+@dir_option()
+def add(socket: str, directory: str | None) -> None:
+    """Add a member on this host. New members begin to vote in pairs: one voter becomes three, and three become five.
+
+    If the command was interrupted, run it again.
+    """
+    click.echo(f"{add_next_member(config_of(directory), socket, Printer())} is a member")
+
+
+@member.command()
+@click.argument("name")
+@dir_option()
+@yes_option
+def remove(name: str, directory: str | None, yes: bool) -> None:
+    """Remove member NAME for good. Its folder is not deleted.
+
+    If the command was interrupted, run it again.
+    """
+    remove_member(config_of(directory), name, Printer(yes=yes))
+    click.echo(f"{name} is removed")
+
+
+@member.command(name="move-leader")
+@click.argument("name")
+@dir_option()
+def move_leader(name: str, directory: str | None) -> None:
+    """Make member NAME the leader."""
+    move_leadership(config_of(directory), name)
+    click.echo(f"{name} leads")
+
+
+@member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
+@click.argument("name")
+@click.option(
+    "--socket",
+    "address",
+    cls=Renamed,
+    formerly="--address",
+    default="",
+    metavar="tcp:HOST:PORT",
+    help="New address of the member.",
+)
+@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --socket.")
+@click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
+@dir_option()
+@yes_option
+def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
+    """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
+    change hosts.
+
+    To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
+    """
+    config = config_of(directory)
+    replace_member(config, name, address, Printer(yes=yes), other_host=other_host, new_successor=new_successor)
+
+
+@member.command()
+@click.argument("name")
+@click.argument("incarnation")
+@click.option(
+    "--socket",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    default="",
+    metavar="tcp:HOST:PORT",
+    help="Its address, if not the one in cluster.toml.",
+)
+@dir_option()
+def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
+    """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
+    folder = prepare_member(config_of(directory), name, incarnation, listen)
+    click.echo(f"created {folder}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}")

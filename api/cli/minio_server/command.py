@@ -1,0 +1,88 @@
+"""`trilith server`, which takes the command line of `minio server`. `api.minio.server` does the work."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.local.host_options import apis_option, apply_option, copies_option
+from api.cli.output import say
+from api.minio.server.arguments import Arguments
+from api.minio.server.run import run_server
+from cluster.linux import require_linux
+
+_FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
+"""Skipped without a word, also with a value such as `=true`."""
+
+
+_NOT_USED = (
+    *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
+    *("shutdown-timeout", "idle-timeout", "read-header-timeout", "conn-user-timeout", "send-buf-size", "recv-buf-size"),
+    *("conn-read-deadline", "conn-write-deadline", "conn-client-read-deadline", "conn-client-write-deadline"),
+    *("log-dir", "log-size", "log-prefix"),
+)
+
+
+_OPTION = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
+
+
+class ServerCommand(click.Command):
+    """Takes each option with one dash or two, and skips MinIO's options that have no effect here."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        kept, unused, words = list[str](), list[str](), iter(args)
+        for word in words:
+            name, value = found.groups() if (found := _OPTION.fullmatch(word)) else ("", None)
+            if not name:
+                kept += [word, *words] if word == "--" else [word]
+            elif name in _NOT_USED:
+                unused.append(f"--{name}")
+                if value is None:
+                    next(words, None)
+            elif name not in _FLAGS:
+                kept += [f"--{name}" if len(name) > 1 else f"-{name}", *([] if value is None else [value])]
+        if unused and not ctx.resilient_parsing:
+            say(f"these options are not used: {', '.join(dict.fromkeys(unused))}")
+        return super().parse_args(ctx, kept)
+
+
+@click.command(cls=ServerCommand)
+@click.argument(
+    "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
+)  # a drive may hang
+@click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
+@click.option(
+    "--console-address",
+    metavar="[HOST]:PORT",
+    help="The operator port, with the web console (default: a free port of 127.0.0.1).",
+)
+@click.option(
+    "--certs-dir",
+    "-S",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Serve HTTPS if this folder has public.crt and private.key (default ~/.minio/certs).",
+)
+@click.option("--config", "file", metavar="FILE", help="MinIO's YAML file with the folders and these options.")
+@click.option("--config-dir", "-C", hidden=True)
+@click.option("--interface", hidden=True)
+@apply_option
+@copies_option
+@apis_option
+# These choose the form of MinIO's log. Trilith's logs are files of JSON lines without secrets in any case.
+@click.option("--quiet", "--json", "--anonymous", is_flag=True, hidden=True, expose_value=False)
+def server(**given: Any) -> None:
+    """Run a cluster in place of MinIO, with its arguments and variables, until Ctrl-C.
+
+    \b
+    MINIO_ROOT_USER=shop MINIO_ROOT_PASSWORD=long-secret trilith server ./data
+    trilith server '/mnt/drive{1...4}' --console-address :9001
+
+    Each FOLDER is one disk, so a single folder keeps one copy of each object. Other commands take any of the folders
+    as --dir. The start names each MINIO_ variable that it does not use.
+
+    If the folders have the data of MinIO, the first start copies that data into FOLDER/.trilith, and clients get 503
+    meanwhile. MinIO's files stay as they are.
+    """
+    require_linux()
+    run_server(Arguments(**given))

@@ -1,0 +1,51 @@
+"""Prints what an action of `api.admin` does, and asks its questions."""
+
+import functools
+from collections.abc import Callable
+
+import click
+from msgspec.structs import replace
+
+from api.admin.action import Observer, Plan
+from api.admin.schema import DiskOutcome
+from api.cli.options import json_option
+from api.cli.output import confirm, print_json, say
+from api.client.progress import shown
+
+
+class Printer(Observer):
+    """Prints the result line by line. With `as_json` it only collects the `outcome`. With `yes` it asks no question."""
+
+    def __init__(self, *, as_json: bool = False, yes: bool = False) -> None:
+        self.as_json, self._yes = as_json, yes
+        self.outcome = DiskOutcome(lines=())
+        self.warning_prefix = "warning"
+
+    def line(self, text: str) -> None:
+        self.outcome = replace(self.outcome, lines=(*self.outcome.lines, text))
+        if not self.as_json:
+            click.echo(shown(text))
+
+    def note(self, text: str) -> None:
+        say(text)
+
+    def warn(self, plan: Plan) -> None:
+        self.outcome = replace(self.outcome, risk=plan.risk, warnings=plan.warnings)
+        for warning in plan.warnings:
+            say(f"{self.warning_prefix}: {shown(warning)}")
+
+    def confirm(self) -> None:
+        if not self._yes:
+            confirm()
+
+
+def takes_printer(function: Callable[..., None]) -> Callable[..., None]:
+    """Gives a command the parameter `printer`, and the option --json, which prints the JSON of the operator API."""
+
+    @functools.wraps(function)
+    def run(*, as_json: bool, **others: object) -> None:
+        function(printer=(printer := Printer(as_json=as_json)), **others)
+        if as_json:
+            print_json(printer.outcome)
+
+    return json_option(run)

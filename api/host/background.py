@@ -1,0 +1,204 @@
+"""Starts a host in the background, and restarts or stops a host that runs in another process. Blocking."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO
+
+import trio
+
+from api.client.endpoint import local
+from api.client.http import Client, decode
+from api.host.folders.folder_set import HANG_S
+from api.host.foreground import READY_S
+from api.host.spec import HostSpec
+from api.terminal import say
+from cluster.config import FILE_NAME, load
+from cluster.disk import free_bytes
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.identity import file_version
+from cluster.limits import MIB, Timings
+from cluster.local.address import own_servers
+from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.exits import ends_within
+from cluster.local.hosts import (
+    is_open_to_hosts,
+    own_host,
+    read_change,
+)
+from cluster.local.public import advice_for, has_authority
+from cluster.local.shown_log import DETACHED_VARIABLE
+from cluster.local.supervisor import PID_FILE, RUN_NAME, already_running
+from cluster.process import find_process, read_pid
+from cluster.work_folder import is_supervised, live_folder
+
+_STATUS_S = 10.0  # how long `down` waits for the status (chosen)
+
+
+_NOT_KNOWN = "it is not known whether the cluster can spare this host"
+
+
+def start_detached(spec: HostSpec) -> None:
+    """Start the supervisor in a new session, and wait for its endpoints file. Ctrl-C during the wait terminates it.
+
+    Raises CalledProcessError with the supervisor's output if the supervisor exits. Raises Refused (AlreadyRunning) if
+    the host runs already, and Unavailable (NotReady) if the start takes longer than `READY_S`.
+    """
+    folder = spec.folder
+    if is_supervised(live_folder(folder)):  # refuse now, before the output file of a running supervisor is overwritten
+        raise already_running(folder)
+    with _output_file(folder) as sink:
+        process = subprocess.Popen(  # noqa: S603 - ourselves
+            spec.command(),
+            stdin=subprocess.DEVNULL,
+            stdout=sink,
+            stderr=sink,
+            env=os.environ | {DETACHED_VARIABLE: "1"},
+            start_new_session=True,
+        )
+        deadline = time.monotonic() + READY_S
+        try:
+            while time.monotonic() < deadline and process.poll() is None:
+                live = live_folder(folder)
+                if read_pid(live / RUN_NAME / PID_FILE) == process.pid and (live / ENDPOINTS_FILE).exists():
+                    return
+                time.sleep(0.05)
+        except KeyboardInterrupt:
+            process.terminate()
+            process.wait()
+            raise
+        text = os.pread(sink.fileno(), MIB, 0).decode(errors="replace").strip()
+    if process.returncode is not None:
+        raise subprocess.CalledProcessError(process.returncode, "up", text)
+    raise Unavailable(
+        "NotReady",
+        f"the cluster is not ready after {READY_S:.0f} s and still starting; "
+        f"`trilith down {folder}` ends it; "
+        f"logs are in {folder / RUN_NAME}{': ' + text if text else ''}",
+    )
+
+
+def _output_file(folder: Path) -> IO[bytes]:
+    """The file for the messages of a detached supervisor. On a full or read-only drive it is a temporary one."""
+    with contextlib.suppress(OSError):
+        (run := folder / RUN_NAME).mkdir(mode=0o700, parents=True, exist_ok=True)
+        if free_bytes(run) >= MIB:
+            return (run / "supervisor.out").open("w+b")
+    return tempfile.TemporaryFile()
+
+
+def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
+    """Record new addresses, if there are any. If the host runs, wait until it has restarted with them, and return True.
+
+    Raises Refused if `record_change` rejects an address, and Unavailable (NotReady) if the restart takes too long.
+    """
+    if new is None and not peers:
+        return False
+    config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
+    if read_pid(pid_file) == os.getpid():  # this supervisor has executed a new version, which repeats its options
+        return False
+    if not peers and new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None:
+        return False
+    from api.host.new_address import record_change  # the supervisor would keep megabytes of modules
+
+    started = file_version(pid_file)
+    is_news = record_change(config, new, peers)
+    if is_news and new and config.s3.public_listen:
+        if not has_authority(tls := config.path(config.identity.tls)):
+            say(f"if clients use the address {new} itself, give your certificate that name: `trilith certificate set`")
+        elif advice := advice_for(tls, [new]):
+            say(advice)
+    deadline = time.monotonic() + READY_S
+    while (is_news or detach) and read_pid(pid_file) is not None:
+        if (not is_news or file_version(pid_file) != started) and (folder / ENDPOINTS_FILE).exists():
+            return True
+        if time.monotonic() > deadline:
+            raise Unavailable("NotReady", f"this host has not restarted yet; logs are in {pid_file.parent}")
+        time.sleep(0.05)
+    return False
+
+
+def refuse_if_running(folder: Path) -> None:
+    """Raises Refused (AlreadyRunning) if the cluster runs. The message names the command that adds a chunk daemon to a
+    running cluster."""
+    if is_supervised(live_folder(folder)):
+        error = already_running(folder)
+        raise Refused(error.code, f"{error.message}; `trilith disk add` adds a chunk daemon while it runs")
+
+
+def warning_before_stop(folder: Path) -> str:
+    """A warning if other hosts need this host, or else the empty string. A cluster without a leader serves nothing
+    anyway, so it gets no warning."""
+    if not _is_for_hosts(folder):
+        return ""
+    from api.operator.schema import StatusFacts  # the supervisor would keep the module
+
+    try:
+        with Client(local(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_S) as client:
+            facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
+    except (TrilithError, OSError):
+        return _NOT_KNOWN if is_supervised(live_folder(folder)) else ""
+    if len(facts.hosts) == 1 or facts.leader is None:
+        return ""
+    if (host := facts.own_host) is None or host.needed is None:
+        return _NOT_KNOWN
+    return host.needed and f"the cluster needs this host: {host.needed}"
+
+
+def stop_cluster(folder: Path) -> str:
+    """End the supervisor of a folder, and wait for it. Returns a sentence that says what has ended, which is empty if
+    no supervisor runs. Raises Unavailable (StillRunning) if the supervisor does not end, or cannot be reached."""
+    if (supervisor := find_process(_awaited_pid_file(folder))) is None:
+        return ""
+    timeout_s = 3 * _shutdown_s(folder) + 10
+    supervisor.send_signal(signal.SIGTERM)
+    if not trio.run(ends_within, supervisor, timeout_s):
+        raise Unavailable(
+            "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
+        )
+    if _is_for_hosts(folder):
+        return f"the nodes of this host in {folder} have ended; other hosts are not stopped"
+    return f"the cluster in {folder} has ended"
+
+
+def _awaited_pid_file(folder: Path) -> Path:
+    """The path of the pid file. A supervisor locks its folder a moment before it writes that file, so this waits."""
+    deadline = time.monotonic() + 2 * HANG_S
+    while is_supervised(live := live_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
+        if time.monotonic() > deadline:
+            cause = "it runs in another container or on another host, or its start waits for a drive"
+            raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
+        time.sleep(0.05)
+    return live / RUN_NAME / PID_FILE
+
+
+def _is_for_hosts(folder: Path) -> bool:
+    try:
+        return is_open_to_hosts(load(folder / FILE_NAME))
+    except Refused:
+        return False
+
+
+def _shutdown_s(folder: Path) -> float:
+    """The configured `shutdown_s`. If the configuration is invalid, return the default, so that the cluster can still
+    be stopped."""
+    try:
+        return load(folder / FILE_NAME).timings.shutdown_s
+    except Refused:
+        return Timings().shutdown_s
+
+
+def wait_until(condition: Callable[[], bool], patience_s: float, pause_s: float = 0.05) -> bool:
+    """Poll the condition, and return whether it was met in time. Time in which the machine is frozen is not counted."""
+    deadline = time.monotonic() + patience_s
+    while not condition():
+        if (left_s := deadline - time.monotonic()) < 0:
+            return False
+        time.sleep(pause_s)
+        deadline = time.monotonic() + left_s - pause_s
+    return True

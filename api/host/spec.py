@@ -1,0 +1,94 @@
+"""`HostSpec`, which has all that the start of a host is given. `trilith up`, `server` and `autojoin` each build one."""
+
+import json
+import sys
+from pathlib import Path
+from typing import Literal, Self
+
+import msgspec
+
+from cluster.local.api_processes import default_apis
+from cluster.local.create import Shape
+from cluster.local.public import PublicAccess
+from cluster.ports import require_reachable_name
+
+
+class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The folders and options of one start. With None, a host keeps its stored value, and a new one gets the default.
+
+    In the layout `up`, the host has one folder, and `cluster.toml` says where its disks are. In the layout `server`,
+    each of the folders is a disk, and has a copy of the configuration and the keys.
+
+    A supervisor passes its spec to the next release when it executes that release, so the fields keep their names.
+    """
+
+    folders: tuple[Path, ...]
+    layout: Literal["up", "server"] = "up"
+
+    # These values may differ at each start.
+    listen: str | None = None
+    port: int | None = None
+    admin_listen: str | None = None
+    admin_port: int | None = None
+    insecure_listen: bool = False
+    apis: int | None = None
+    chunkds: int | None = None
+    member_dir: tuple[str, ...] = ()
+    apply_file: str | None = None
+
+    # These values create a new cluster. A later start only compares them with the cluster.
+    members: int | None = None
+    copies: int | None = None
+    transport: Literal["unix", "tcp"] | None = None
+    address: str | None = None
+    disks: tuple[str, ...] = ()
+    public: PublicAccess | None = None
+    root_key_file: Path | None = None
+
+    @property
+    def folder(self) -> Path:
+        """The first folder, in which a new cluster is created."""
+        return self.folders[0]
+
+    @property
+    def is_server(self) -> bool:
+        return self.layout == "server"
+
+    def shape(self) -> Shape:
+        """The processes and addresses of a new cluster, without its root key. Raises Refused (BadAddress) if other
+        hosts could not reach `address`."""
+        if self.address is not None:
+            require_reachable_name(self.address)
+        members, chunkds, disks, member_dir = Shape.members, Shape.chunkds, self.disks, self.member_dir
+        if self.is_server:
+            members, chunkds = 3 if len(self.folders) >= 3 else 1, len(self.folders)
+        if len(self.folders) > 1:
+            disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(self.folders, 1))
+            member_dir = tuple(map(str, self.folders))
+        return Shape(
+            members=self.members or members,
+            chunkds=len(disks) or self.chunkds or (1 if self.address else chunkds),
+            apis=self.apis or (1 if self.is_server else default_apis()),
+            copies=self.copies,
+            transport="tcp" if self.address else self.transport or Shape.transport,
+            listen=self.listen or Shape.listen,
+            port=Shape.port if self.port is None else self.port,
+            admin_listen=self.admin_listen or Shape.admin_listen,
+            admin_port=Shape.admin_port if self.admin_port is None else self.admin_port,
+            insecure_listen=self.insecure_listen,
+            address=self.address or "",
+            disks=disks,
+            member_dir=member_dir,
+            public=self.public,
+            is_server=self.is_server,
+        )
+
+    def command(self) -> list[str]:
+        """The command line of a new process that runs this host (`api.host.__main__`)."""
+        values = msgspec.to_builtins(self, enc_hook=str)  # the JSON of msgspec refuses paths that are not UTF-8
+        return [sys.executable, "-P", "-m", "api.host", json.dumps(values)]
+
+    @classmethod
+    def decode(cls, text: str) -> Self:
+        """The spec in the last word of a `command`."""
+        return msgspec.convert(json.loads(text), cls, dec_hook=lambda _kind, path: Path(path))

@@ -1,0 +1,34 @@
+"""In which of a server's folders each node is."""
+
+import pytest
+
+from api.host.folders.places import Contents, Mount, Place, place
+from cluster.config import ChunkdConfig, MemberConfig
+
+NODES = [
+    *(ChunkdConfig(name=f"chunk-{n}", disk_id="", listen="", directory=f"/d{n}/chunk-{n}") for n in (1, 2)),
+    MemberConfig(name="meta-1", slot=1, incarnation="", listen="", directory="/d1/meta-1"),
+    ChunkdConfig(name="chunk-3", disk_id="", listen="", directory="/added"),
+]
+FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("chunk-1", "meta-1"), ("chunk-2",)))
+
+
+@pytest.mark.parametrize("recorded", [{}, {"chunk-2": Place("/d2", "chunk-2", DRIVE)}])
+@pytest.mark.parametrize(
+    ("given", "directories", "own"),
+    [
+        ({"/d2": SECOND}, {}, {"/d2"}),
+        ({"/d2": Contents(mount=DRIVE)}, {}, {"/d2"}),
+        ({"/d2": Contents(mount=BELOW)}, {}, set()),
+        ({"/d2": Contents(mount=Mount(2, is_point=True))}, {}, set()),  # an empty mount point, bound into a container
+        ({"/d2": Contents()}, {}, set()),
+        ({"/d2": Contents(is_closed=True)}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({"/new": Contents(mount=DRIVE)}, {"chunk-2": "/new/chunk-2"}, {"/new"}),
+        ({"/home": Contents(mount=DRIVE, is_empty=False)}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({"/copy": SECOND}, {"chunk-2": "/copy/chunk-2", "chunk-3": "missing/chunk-3"}, {"/copy"}),
+    ],
+)
+def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, own):
+    found = place(NODES, recorded, given | {"/d1": FIRST})
+    assert (found.directories, found.own) == (directories, {"/d1", *own})
