@@ -1,1 +1,1 @@
-"""What operators do to a running cluster, as functions that print nothing and need no particular host."""
+"""What operators do to a running cluster, as functions that print nothing. Only `local` needs a particular host."""

@@ -1,1 +1,1 @@
-"""Decides when a request may go on: fair shares of the places and of the event loop, and rate limits."""
+"""Decides when a request may start or continue: fair shares for users and buckets under load, and rate limits."""

@@ -1,1 +1,1 @@
-"""Every `trilith` command. `commands.py` has the table of them."""
+"""The `trilith` command. Each command parses options, calls a function, and prints. `commands.py` lists them."""

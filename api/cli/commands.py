@@ -80,6 +80,7 @@ _BACKUP = {
     "check": ".check.snapshot_check:check_chunks",
 }
 
+_IMPORT = {name: f".importing.{name}_command:{name}" for name in ("s3", "iam", "minio")}
 _BUCKET_HELP = """Add and set up buckets; take snapshots, undo mistakes.
 
 \b
@@ -186,7 +187,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
         "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
         "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
-        "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
+        "import": _group("Copy buckets and users from another S3 store.", _IMPORT),
         "alert": Lazy(".monitoring.alerts:alert", "Try the webhook that gets the problems of the cluster."),
         "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),
         "report": Lazy(".monitoring.report:report", "Write one file for a bug report, without secrets."),

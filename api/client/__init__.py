@@ -1,1 +1,1 @@
-"""Blocking client of the HTTP APIs, used by the commands."""
+"""A blocking client of Trilith's HTTP APIs and of other S3 stores, for commands, imports and replication."""

@@ -49,7 +49,7 @@ _DEFAULT_PORTS = {"http": 80, "https": 443}
 http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # the default of 100 is too low for object metadata
 
 
-class Source(Protocol):
+class UploadSource(Protocol):
     """The source of an upload: a binary file."""
 
     def read(self, size: int, /) -> bytes:
@@ -191,7 +191,7 @@ class Client:
         *,
         query: dict[str, str] | None = None,
         headers: dict[str, str] | None = None,
-        body: Callable[[], Source] | None = None,
+        body: Callable[[], UploadSource] | None = None,
         size: int | None = None,
         repeatable: bool = True,
         idempotent: bool = True,
@@ -287,7 +287,7 @@ class Client:
         method: str,
         target: str,
         headers: dict[str, str],
-        body: Callable[[], Source] | None,
+        body: Callable[[], UploadSource] | None,
         size: int | None,
         *,
         is_patient: bool,
@@ -486,7 +486,9 @@ def _framing(method: str, size: int | None, key: RequestKey | None) -> dict[str,
     return {"Content-Length": str(size + TAG_BYTES * bool(key))} if size or method in ("PUT", "POST") else {}
 
 
-def _send(connection: http.client.HTTPConnection, source: Source, size: int | None, key: RequestKey | None) -> bool:
+def _send(
+    connection: http.client.HTTPConnection, source: UploadSource, size: int | None, key: RequestKey | None
+) -> bool:
     """Send a body; False if the server responded before its end. Raises _Lost, Refused."""
     left, encryptor = size, None if key is None else key.cipher().encryptor()
 

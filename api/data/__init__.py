@@ -1,1 +1,1 @@
-"""Data path: writes to a quorum of disks, verified reads."""
+"""The data path: writes an object's chunks to a quorum of disks, and reads and verifies them."""

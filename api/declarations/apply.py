@@ -19,7 +19,7 @@ from api.declarations.identities import GROUPS, POLICIES, ROLES, USERS
 from api.declarations.keys import KEYS
 from api.declarations.kinds import Fields, Kind, Part, Write
 from api.declarations.rehearsal import Rehearsal
-from api.declarations.schema import SECRETS, STORED, Applied, Change, Declaration, Source, Table, refuse_problems
+from api.declarations.schema import SECRETS, STORED, Applied, Change, Declaration, Table, TextSource, refuse_problems
 from api.declarations.site import Site
 from api.declarations.targets import TARGETS
 from api.operations.buckets import CACHE_S
@@ -140,7 +140,7 @@ class _Planner:
 def _without_sources(given: Fields, present: Fields) -> Fields:
     """The fields, with the present value for each that is `stored`. Raises Refused (InvalidArgument)."""
     for field, value in given.items():
-        if isinstance(value, Source) and not (value == STORED and present.get(field)):
+        if isinstance(value, TextSource) and not (value == STORED and present.get(field)):
             remedy = 'give it by { file = "PATH" } or { env = "NAME" }; `trilith export --secrets` writes such files'
             raise Refused("InvalidArgument", f"this cluster has no stored {field} for it; {remedy}")
     return {field: present[field] if value == STORED else value for field, value in given.items()}

@@ -32,7 +32,7 @@ class Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         return f"{type(self).__name__}([hidden])"
 
 
-class Source(Table, frozen=True):
+class TextSource(Table, frozen=True):
     """Where a text is: in a `file`, in a variable, or `stored` in the cluster. The command reads the first two."""
 
     file: str = ""
@@ -44,9 +44,9 @@ class Source(Table, frozen=True):
             raise ValueError("give one of file, env and stored")
 
 
-STORED = Source(stored=True)
+STORED = TextSource(stored=True)
 
-type Text = str | Source
+type Text = str | TextSource
 type Count = int | Literal["none"]
 type Amount = int | str
 """A number, a size such as `10GiB`, or `none`."""

@@ -1,1 +1,1 @@
-"""Events: what the change feed tells other systems."""
+"""Notifications: turns the changes of buckets into events, and sends those to webhooks and brokers."""

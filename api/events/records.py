@@ -46,7 +46,7 @@ _SERVICE = "s3.amazonaws.com"
 """S3's principal and address for its own work. AWS's parsers accept no other word in place of an IP address."""
 
 
-class Source(NamedTuple):
+class EventSource(NamedTuple):
     """The bucket of an event, the canonical id of its owner, and its region."""
 
     bucket: str
@@ -64,7 +64,7 @@ def kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENT
     return frozenset(kind for one in event_types for kind, name in names.items() if selects(one, f"s3:{name}"))
 
 
-def event_record(change: Change, source: Source, configuration_id: str) -> dict[str, Any]:
+def event_record(change: Change, source: EventSource, configuration_id: str) -> dict[str, Any]:
     """The record of a change whose kind is in `EVENTS`, as values for JSON."""
     name, origin = EVENTS[change.kind], change.origin
     changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
@@ -96,7 +96,7 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
     }
 
 
-def minio_record(change: Change, source: Source, configuration_id: str, version: Version | None) -> dict[str, Any]:
+def minio_record(change: Change, source: EventSource, configuration_id: str, version: Version | None) -> dict[str, Any]:
     """As `event_record`, for a receiver that was written for MinIO. `version` is the changed one, if it exists."""
     record, address = event_record(change, source, configuration_id), change.origin.address
     record["s3"]["object"] |= {"key": quote_plus(change.key)} | minio_metadata(version)

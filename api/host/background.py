@@ -26,11 +26,7 @@ from cluster.limits import MIB, Timings
 from cluster.local.address import own_servers
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.exits import ends_within
-from cluster.local.hosts import (
-    is_open_to_hosts,
-    own_host,
-    read_change,
-)
+from cluster.local.hosts import is_open_to_hosts, own_host, read_change
 from cluster.local.public import advice_for, has_authority
 from cluster.local.shown_log import DETACHED_VARIABLE
 from cluster.local.supervisor import PID_FILE, RUN_NAME, already_running

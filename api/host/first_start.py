@@ -20,16 +20,8 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, has_authority, key_pin, names_of
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME, locked
-from cluster.local.takeover import (
-    refuse_minio_data,
-)
-from cluster.ports import (
-    all_addresses,
-    is_loopback,
-    join_listen,
-    listens_on_all_addresses,
-    parse_listen,
-)
+from cluster.local.takeover import refuse_minio_data
+from cluster.ports import all_addresses, is_loopback, join_listen, listens_on_all_addresses, parse_listen
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
@@ -109,8 +101,8 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
 
 
 def plain_port_warning(config: Config) -> str:
-    """What to say when HTTPS is turned on while `trilith server` has the object port open without it; otherwise empty.
-    `config` is the configuration before that change."""
+    """A warning if HTTPS is turned on while `trilith server` serves plain HTTP to other machines, or else the empty
+    string. `config` is the configuration before that change."""
     if config.is_server and not config.s3.public_listen:
         for api in config.api:
             if not api.tls_cert and listens_on_all_addresses(parse_listen(api.object_listen)[1]):
@@ -131,7 +123,8 @@ def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
 
 
 def _certified_name(folder: Path) -> str:
-    """This host's name, unless the certificate has only other names, as in a container."""
+    """A name by which clients can verify this host: its own name, or else the first name in the certificate, as in a
+    container."""
     own, names = socket.gethostname(), []
     if os.path.exists(folder / CERTIFICATE):
         with suppress(Refused, OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Runs a cluster in the foreground until a signal, and prints when it is ready or what is missing (`readiness`).
+"""Supervises a host's roles until a signal, and prints when it is ready or what is missing (`readiness`).
 
 A signal that was ignored when this process started (nohup, `&`) stays ignored.
 """
@@ -19,7 +19,7 @@ from api.client.endpoint import local
 from api.client.http import Client, decode
 from api.host import readiness
 from api.host.folders.folder_set import FolderSet
-from api.host.folders.monitor import LOOK_S, Care
+from api.host.folders.monitor import SCAN_S, FolderMonitor
 from api.terminal import say
 from cluster.config import FILE_NAME, Config, UnixAddress, address
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -71,7 +71,7 @@ def socket_folders(config: Config) -> Iterator[None]:
     finally:
         for folder in folders:
             if not folder.is_relative_to(config.base):
-                with contextlib.suppress(OSError):  # not empty: others use it
+                with contextlib.suppress(OSError):  # another cluster still has sockets there
                     folder.rmdir()
 
 
@@ -97,14 +97,15 @@ class _HostAddress:
 
     async def wait_changed(self) -> None:
         """Return when a command has recorded another address, or the lost one is back."""
-        pause_s = LOOK_S / 2 if is_open_to_hosts(self._whole) else LOOK_S  # it may be opened while it runs
+        pause_s = SCAN_S / 2 if is_open_to_hosts(self._whole) else SCAN_S  # the cluster may open to other hosts later
         while pending_change(self._whole) in (None, self._change):
             await trio.sleep(_RECHECK_S if self.left_out else pause_s)
             if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
                 return
 
     def added_to(self, found: Missing | str | None) -> Missing | str | None:
-        """A host is not ready until the cluster knows its address."""
+        """Add an unpublished address to what is missing, because a host is not ready until the cluster knows its
+        address."""
         if self._change is None or isinstance(found, str):
             return found
         if found is not None and not found.serves:
@@ -114,8 +115,8 @@ class _HostAddress:
 
 
 type Next = Literal["stop", "restart", "execute"]
-"""What follows the end of a host's nodes. They restart with another address or from a work folder. A server executes
-its command anew at SIGUSR2 (`api.minio.admin.service`)."""
+"""What the host does after its roles have ended. `restart` starts them again, with another address or from a work
+folder. `execute` runs a server's command line anew, which SIGUSR2 asks for (`api.minio.admin.service`)."""
 
 
 async def run(
@@ -126,8 +127,12 @@ async def run(
     change: AddressChange | None,
     steps: Sequence[Step],
 ) -> Next:
-    """Run this host's nodes, which `config` has, until SIGINT, SIGTERM or SIGHUP, and publish a `change`. These signals
-    win over each reason for a restart, in whichever order they come. Raises Unavailable (StartFailed, CannotServe)."""
+    """Run this host's nodes until SIGINT, SIGTERM or SIGHUP, and publish a `change` of its address.
+
+    `config` has the nodes of this host, and `whole` those of all hosts. A signal to stop wins over any reason for a
+    restart, also if it comes later. Raises the error of a step, and Unavailable (StartFailed, CannotServe) if the nodes
+    cannot serve.
+    """
     own, again = _HostAddress(whole, change), False
     received: set[int] = set()
     failure: TrilithError | None = None
@@ -150,16 +155,16 @@ async def run(
                     again = True
                     nursery.cancel_scope.cancel()
 
-                async def care() -> None:
+                async def monitor() -> None:
                     nonlocal again, failure, must_move
                     try:
-                        await Care(folders, supervisor, whole).run()
+                        await FolderMonitor(folders, supervisor, whole).run()
                         again = must_move = True
                     except TrilithError as error:
                         failure = error
                     nursery.cancel_scope.cancel()
 
-                for task in (announce, restart, care, own.publish):
+                for task in (announce, restart, monitor, own.publish):
                     nursery.start_soon(task)
                 received.add(await anext(signals))
                 nursery.cancel_scope.cancel()
@@ -243,7 +248,8 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
 async def _examine(
     supervisor: Supervisor, config: Config, left_out: dict[str, str]
 ) -> tuple[Missing | str | None, float]:
-    """What is missing, or as text what is still starting; and how long a start should wait for a better result."""
+    """Return what is missing, and how many seconds a start should wait for a better result. In place of what is
+    missing, a text says what is still starting, and None means that the host is ready."""
     own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
     if supervisor.starting:
         return f"{', '.join(sorted(supervisor.starting))} not up", 0
@@ -284,7 +290,7 @@ def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> No
     else:
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
     if config.is_server and config.api and (found is None or found.serves):
-        # Scripts wait for the words of MinIO, which has written them to either stream.
+        # Scripts wait for these lines of MinIO. Its releases differ in the stream to which they print them.
         say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
         with contextlib.suppress(OSError):
             if not os.path.sameopenfile(1, 2):

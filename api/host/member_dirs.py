@@ -21,7 +21,7 @@ from metaraft.storage.filesystem import write_in_place
 
 def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
     """Move this host's members into these folders, each into the one with the fewest. Returns the new configuration.
-    Raises Refused (AlreadyRunning, FolderNotEmpty), OSError."""
+    Raises Refused (AlreadyRunning, FolderNotEmpty) if a member runs or its new place is taken, and OSError."""
     places = [Path(folder).resolve() for folder in folders]
     for node in local_nodes_only(config).member:
         old = config.path(node.directory)
@@ -32,8 +32,8 @@ def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
 
 
 def separate_members(config: Config, folders: Sequence[Path]) -> Config:
-    """Move a server's member that shares one of its folders with another member, as after a recovery, into a folder
-    without one. Raises as `spread_members`."""
+    """If two members of a server share a folder, as after a recovery, move one of them into a folder without a member.
+    Raises Refused (AlreadyRunning, FolderNotEmpty) if the member runs or its new place is taken, and OSError."""
     for node in reversed(config.member):
         members = [config.path(other.directory) for other in config.member]
         used = [one.parent for one in members]
@@ -58,13 +58,13 @@ def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = Fa
             new.rename(partial)
         shutil.rmtree(partial, ignore_errors=True)
         partial.mkdir(mode=0o700, parents=True)
-        with suppress(OSError):  # the member warns of the consequence at each start
+        with suppress(OSError):  # if this fails, the member warns at each start
             write_in_place(partial)
         own = [path for path in old.iterdir() if path.is_file() or path.name in ("journal", "store")]
         for path in own:
             (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
         Disk().sync_filesystem(partial)
-        if hides_old:  # a server finds members by their names; it replaces a missing one, and refuses a double
+        if hides_old:  # a server finds members by name, and refuses to start if two folders have the same
             old = set_aside(old) or old
             own = [old / path.name for path in own]
         partial.rename(new)

@@ -30,7 +30,8 @@ _RETRY_S = 1.0
 
 
 def record_change(config: Config, new: str | None, peers: tuple[str, ...]) -> bool:
-    """Record this host's `new` address, and those at which to look for the members. Returns whether that is news.
+    """Record this host's `new` address, and the `peers` at which to look for the members. Returns whether anything
+    differs from the last record.
 
     Raises Refused (ShapeFixed, BadAddress, HostKnown, HostResponds, LevelTooLow), and has changed nothing then.
     """
@@ -116,7 +117,8 @@ async def _responds(config: Config, node: Server) -> bool:
 
 
 def _follow_members(config: Config, servers: list[Server]) -> None:
-    """The section of another host's member may still have the address that this host takes over."""
+    """Write the present addresses of other hosts' members to the configuration, which may still give one of them the
+    address that this host takes over."""
     for node in config.member:
         place = dial_address(config, node, remembered(config))
         if node not in servers and isinstance(place, TcpAddress) and str(place) != (node.dial or node.listen):
@@ -145,5 +147,5 @@ async def _publish_members(config: Config, operator: Operator, change: AddressCh
         assigned = leader.in_force.assignments.get(member.slot)
         if member.name in change.nodes and assigned is not None:
             place = place_of(config, member)
-            if change.translated(assigned.address or place) == place:  # or else another host has taken the slot over
+            if change.translated(assigned.address or place) == place:  # otherwise another host has the slot
                 await set_address(operator, member.slot, place)

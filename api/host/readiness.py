@@ -30,7 +30,8 @@ def left_out(whole: Config) -> dict[str, str]:
 
 
 def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
-    """What a start waits for, because it comes without an operator and without other hosts."""
+    """What a start should still wait for, or None. A start waits only for things that need neither an operator nor
+    another host."""
     nodes = _up(facts)
     if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
         return f"{', '.join(down)} not up"
@@ -46,7 +47,7 @@ def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str 
 
 
 def may_find_more(facts: Facts, own: Collection[str]) -> bool:
-    """Whether the API lacks something that it may not have found yet."""
+    """Whether the status lacks a node or a quorum that the API process may merely not have contacted yet."""
     is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
     return is_blocked or not all(up or name in own for name, up in _up(facts).items())
 
@@ -90,7 +91,7 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
 
 
 def exit_code(found: Missing | None) -> CommandExit:
-    """Hosts start one after the other, so a host that only waits for others has started well."""
+    """The exit code of a start. Hosts start one after the other, so a host that only waits for others has succeeded."""
     if found is None or (found.waits_for_hosts and not found.nodes):
         return CommandExit.OK
     return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
@@ -111,7 +112,7 @@ def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
 
 
 def _is_read(disk: Facts) -> bool:
-    """A failed disk still serves the chunks that its daemon has found."""
+    """Whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
     has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
     return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
 

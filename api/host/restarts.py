@@ -67,6 +67,7 @@ class Restarts:
 
 
 def _is_settled(found: ClusterWorkers, name: str, changed_at: float) -> bool:
-    """Whether a process serves with the change, or serves and will never report the change."""
+    """Whether the wait for a process is over. It serves, and it either uses the change, or cannot restart or report by
+    itself."""
     is_current = found.settings_checked_at.get(name, changed_at) >= changed_at
     return found.phases.get(name) == "serving" and (is_current or name in found.unsupervised)

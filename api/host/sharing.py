@@ -32,9 +32,9 @@ _POLL_S = 0.2
 class Sharing:
     """A command's changes of shared items. The constructor brings this host's files up to date.
 
-    Below level 3 the changes stay on this host: `is_shared` is false. The same holds with `needs_all` until the
-    registry has all hosts. Without a leader, this host shares the changes later, but with `needs_all` the constructor
-    raises Unavailable. `late` names the hosts that lack the last change.
+    Below feature level 3 the changes stay on this host, and `is_shared` is false. With `needs_all`, they also stay here
+    until the registry has all hosts. If there is no leader, this host shares the changes later; with `needs_all`, the
+    constructor raises Unavailable instead. `late` names the hosts that lack the last change.
     """
 
     def __init__(self, config: Config, *, needs_all: bool = False) -> None:
@@ -65,7 +65,8 @@ class Sharing:
             write_items(self._config, items)
 
     def spread(self, name: str) -> None:
-        """Publish this host's files of an item, and wait until all API processes use them. Raises as `publish`."""
+        """Publish this host's files of an item, and wait until all API processes use them. Raises Unavailable
+        (KeysNotLoaded) if a process does not read them in time, and the errors of the metadata."""
         self.publish({name: read_item(self._config, name)})
         wait_until_loaded(self._config)
 

@@ -1,1 +1,1 @@
-"""Keeps the registry of keys and the shared files equal on all hosts: the changes, and each host's part in them."""
+"""Keeps the keys of nodes, the shared files and the settings equal on all hosts of a running cluster."""

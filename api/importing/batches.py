@@ -16,7 +16,8 @@ from cluster.errors import TrilithError
 
 
 class Batches:
-    """Passes each full batch to `submit`. Half of a batch's bytes are left for keys and headers."""
+    """Passes each full batch to `submit`. A batch is full at half of its size limit, which leaves room for keys and
+    headers."""
 
     def __init__(self, submit: Callable[[Versions], None]) -> None:
         self._submit = submit
@@ -53,7 +54,8 @@ def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> 
 
 
 def send_batch(client: S3Client, bucket: str, puts: Sequence[Put]) -> dict[str, dict[str, str]]:
-    """The response's headers for each key that is known to be stored. A request of its own shows why another is not."""
+    """The response's headers for each key that is known to be stored. The caller copies each other key with a request
+    of its own, which then shows the error."""
     if not puts:
         return {}
     path, headers = path_of(bucket, puts[0].key), {BATCH: "true", QUIET: "true"}

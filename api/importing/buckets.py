@@ -18,7 +18,7 @@ from api.importing.changes import Changed
 from api.importing.inventory import Addition, Inventory
 from api.importing.key_copy import FATAL, KeyCopier
 from api.importing.listing import Versions, keys, list_copies, versions_of
-from api.importing.locks import hidden_parts
+from api.importing.metadata import hidden_parts
 from api.importing.record import Record
 from api.importing.report import NAMES_MAX, Count, Report
 from api.importing.settings import Settings, versioning
@@ -83,7 +83,7 @@ def _side_by_side(
 
 
 class _Findings(NamedTuple):
-    """What the passes so far have found in a bucket."""
+    """The counts and notes that the passes so far have collected for one bucket."""
 
     total: Count
     notes: list[str]

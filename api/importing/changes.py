@@ -81,7 +81,7 @@ class _Servers(msgspec.Struct):
     servers: list[_Server]
 
 
-class Position:
+class StreamPosition:
     """How far a stream has been read. Pure; times are Unix seconds of this machine.
 
     All messages from before `complete_s` have arrived. `offset_s` is at least the lead of this machine's clock over
@@ -95,7 +95,8 @@ class Position:
         self._arrivals: deque[float] = deque(maxlen=BACKLOG_MAX)
 
     def idled(self, now_s: float) -> None:
-        """A space has arrived. It may have waited in a buffer, so only a later space shows that nothing followed it."""
+        """Note a space, which MinIO sends while it has no message. The space may have waited in a buffer, so only the
+        next space proves that no message came in between."""
         if now_s - self._idle_s >= 0.25:
             self.complete_s = max(self.complete_s, self._idle_s - _DISORDER_S)
         self._idle_s = now_s
@@ -129,7 +130,6 @@ class Changes:
         self._opened_s = time.time()
 
     def close(self) -> None:
-        """End the streams."""
         self._break("the import has closed the streams")
         for client in self._clients:
             client.interrupt()
@@ -160,13 +160,15 @@ class Changes:
     def _break(self, why: str) -> None:
         self.gap = self.gap or why
 
-    def _open(self, target: str, on_line: Callable[[bytes], None]) -> Position:
-        """MinIO has subscribed when it responds."""
+    def _open(self, target: str, on_line: Callable[[bytes], None]) -> StreamPosition:
+        """Open a stream, and read it in a thread. Once MinIO has responded, the stream has all later changes."""
         with contextlib.ExitStack() as stack:
             client = stack.enter_context(self._connect())
             response = client.call("GET", target)
             try:
-                position = Position(time.time() - parsedate_to_datetime(response.headers.get("Date", "")).timestamp())
+                position = StreamPosition(
+                    time.time() - parsedate_to_datetime(response.headers.get("Date", "")).timestamp()
+                )
             except ValueError as error:
                 raise Corrupt("BadAnswer", "the stream has no date") from error
             stack.pop_all()
@@ -174,7 +176,9 @@ class Changes:
         threading.Thread(target=self._read, args=(client, response, position, on_line), daemon=True).start()
         return position
 
-    def _read(self, client: S3Client, response: Response, position: Position, on_line: Callable[[bytes], None]) -> None:
+    def _read(
+        self, client: S3Client, response: Response, position: StreamPosition, on_line: Callable[[bytes], None]
+    ) -> None:
         rest = b""
         with client, contextlib.suppress(ValueError, msgspec.DecodeError, RecursionError):
             while not self.gap and len(rest) < _LINE_BYTES_MAX and (piece := response.arrived()):

@@ -1,4 +1,7 @@
-"""The base of a source that is no S3 server, and answers the import's requests in this process."""
+"""The base of a source that is no S3 server, and answers the import's requests in this process.
+
+A new kind of source is a subclass of `DirectClient`, which a `SourceStore` then connects to.
+"""
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,11 +18,12 @@ VERIFIED = "x-trilith-verified"
 """The header of an `Answer` whose pieces the source verifies itself, for example by the tags of a cipher."""
 
 BY_SHARDS = "by shards"
-"""Its value if each shard matches its hash, but nothing shows that they are joined rightly. The report counts these."""
+"""The value of `VERIFIED` if each shard matches its hash, but nothing proves that the shards belong together. The
+report counts such copies."""
 
 
 class DirectClient(S3Client, ListsItself):
-    """Reads the files of a stopped MinIO for one thread."""
+    """Answers the requests of one thread. `api.minio.drives.client` does that from the files of a stopped MinIO."""
 
     def __init__(self) -> None:
         super().__init__(Access("", "", ""))
@@ -53,7 +57,6 @@ class Answer(Response):
         self._pieces = filter(None, pieces)
 
     def pieces(self) -> Iterator[bytes]:
-        """The body in pieces."""
         return self._pieces
 
 

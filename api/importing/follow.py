@@ -10,7 +10,7 @@ from api.client.progress import shown
 from api.importing.buckets import Import
 from api.importing.changes import Changed, Changes
 from api.importing.listing import list_buckets
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from cluster.errors import TrilithError, Unavailable
 
 _FOLLOW_S = 1.0
@@ -22,7 +22,7 @@ _AWAY_S = 10.0
 _FINDINGS_MAX = 20
 
 
-def follow_source(passes: Import, source: Source, buckets: Sequence[str], say: Callable[[str], None]) -> None:
+def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], say: Callable[[str], None]) -> None:
     """Run passes over `buckets`, by default all, until Ctrl-C. Raises the refusals for which `ends_import` is true."""
     report, printed_s, changed_s = passes.report, -_LINE_S, -_LINE_S
     seen: set[str] = set()
@@ -63,7 +63,7 @@ def follow_source(passes: Import, source: Source, buckets: Sequence[str], say: C
 class _Listener:
     """Listens to the changes of a source that announces them, and begins again after a gap."""
 
-    def __init__(self, source: Source, say: Callable[[str], None]) -> None:
+    def __init__(self, source: SourceStore, say: Callable[[str], None]) -> None:
         self._source = source
         self._say = say
         self._changes: Changes | None = None

@@ -2,7 +2,7 @@
 
 Listings of other stores cannot be trusted. SeaweedFS 4.18, for example, lists objects out of order, and lists versions
 with other ETags than HEAD returns. So the inventory joins the listings of versions and of objects, and sorts them in a
-temporary file. Where a listing is in doubt, HEAD decides (`Inventory.look_up`).
+temporary file. Where a listing may be wrong, HEAD decides (`Inventory.look_up`).
 """
 
 import contextlib
@@ -64,7 +64,8 @@ class Inventory(Scratch):
     """
 
     def __init__(self, client: S3Client, bucket: str, only: Mapping[str, Addition | None] | None = None) -> None:
-        """List the bucket. For `only` some keys in MinIO, `read_keys` does that. Raises the errors of the source."""
+        """List the whole bucket. If `only` names some keys of a MinIO, nothing is listed until `read_keys`. Raises the
+        errors of the source."""
         super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         self.only = only
         self.bucket = bucket
@@ -276,7 +277,8 @@ class Inventory(Scratch):
         return state
 
     def _newest_has_id(self, client: S3Client) -> bool:
-        """Whether the last upload met versioning. HEAD shows that even to a key that may only read objects."""
+        """Whether the newest object has a version id, which proves versioning. HEAD shows the id even to a key that may
+        only read objects."""
         with contextlib.suppress(Refused):  # the copy reports an object that cannot be read
             shown = head(client, self.bucket, key) if (key := self._newest[1]) else None
             return shown is not None and shown.version_id != NULL

@@ -25,8 +25,7 @@ from api.importing.batches import read_put, send_batch
 from api.importing.direct import DirectClient
 from api.importing.inventory import UNLISTED, Inventory
 from api.importing.listing import NULL, Version, Versions, list_copies, versions_of
-from api.importing.locks import lock_of
-from api.importing.metadata import differing_tags
+from api.importing.metadata import differing_tags, lock_of
 from api.importing.record import Record
 from api.importing.report import Report, with_advice
 from api.importing.source import is_from_source

@@ -8,13 +8,14 @@ from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
 from api.client.s3_writes import lasting_lock, lock_in, tagging_header
 from api.http.storage_classes import STORAGE_CLASS
-from api.importing.listing import Version, tags_text
+from api.importing.listing import NULL, Version, tags_text
 from api.importing.source_settings import read_acl
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
 from api.s3.protocol.unsupported_headers import SNOWBALL
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, TrilithError
 from metaraft.protocol.classes import STANDARD
+from metaraft.protocol.locks import Lock
 
 ENCRYPTION = "x-amz-server-side-encryption"
 
@@ -94,3 +95,22 @@ def _lost(headers: Mapping[str, str]) -> Iterator[str]:
     """Features of an object that this cluster does not have."""
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
+
+
+def hidden_parts(source: S3Client, bucket: str, version: Version, *, has_lock: bool) -> Iterator[str]:
+    """A line for the tags, and for each part of a lock, if the source's key may not read them. A GET leaves them out
+    without an error, as if the version had none."""
+    which = {} if version.version_id in (NULL, "") else {"versionId": version.version_id}
+    parts = {"tagging": "tags"} | ({"retention": "retention", "legal-hold": "legal holds"} if has_lock else {})
+    for name, what in parts.items():
+        try:
+            source.call("GET", path_of(bucket, version.key), query=which | {name: ""}, repeatable=False).body()
+        except TrilithError as error:
+            if status_of(error) == "403":
+                yield f"{bucket}: {what} of objects, which the source refuses to show"
+
+
+def lock_of(client: S3Client, bucket: str, version: Version) -> Lock:
+    """The parts of a version's lock that still protect it. Raises the errors of the store."""
+    headers = client.headers("HEAD", path_of(bucket, version.key), query={"versionId": version.version_id})
+    return lasting_lock(lock_in(headers), time.time() * 1000)

@@ -6,17 +6,15 @@ its copies from versions and settings that others stored, and resume an unfinish
 commit does not wait for the disk.
 """
 
-import contextlib
 import hashlib
 import os
 import sqlite3
-import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
 
 from api.client.resume_state import state_folder
+from api.importing.scratch import Tables
 from cluster.disk import lock_file
 from cluster.errors import Refused
 
@@ -24,6 +22,8 @@ SCAN_ROWS = 1000
 """Rows that `Record.scan` reads at a time. A page of a listing has as many keys."""
 
 _TABLES = """
+    PRAGMA locking_mode = EXCLUSIVE; -- saves four system calls in each commit
+    PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_size = -512;
     CREATE TABLE IF NOT EXISTS copied (
         bucket TEXT, key TEXT, copy TEXT, source TEXT, PRIMARY KEY (bucket, key, copy)
     ) WITHOUT ROWID;
@@ -44,33 +44,27 @@ class CopiedSetting:
     copy: str
 
 
-class Record:
+class Record(Tables):
     """The open file, locked for this process. Thread-safe."""
 
     def __init__(self, source: str, target: str, place: Path | None = None) -> None:
         """`place` is a folder that belongs to the target, whose endpoint may then change. Raises
         Refused (ImportRunning, CannotRecord)."""
         name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
-        self._path = path = folder() / f"{name}.db" if place is None else place / "import.db"
+        path = folder() / f"{name}.db" if place is None else place / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
         except BlockingIOError:
             raise Refused("ImportRunning", f"another process imports from {source}; it holds {path}") from None
-        self._lock = threading.Lock()
         try:
-            self._database = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-            self._database.execute("PRAGMA locking_mode = EXCLUSIVE")  # saves four system calls in each commit
-            self._database.execute("PRAGMA journal_mode = WAL")
-            self._database.execute("PRAGMA synchronous = NORMAL")
-            self._database.execute("PRAGMA cache_size = -512")
+            super().__init__(
+                sqlite3.connect(path, isolation_level=None, check_same_thread=False), f"{path.parent} cannot be written"
+            )
             self._database.executescript(_TABLES)
         except sqlite3.Error as error:
             os.close(self._lock_descriptor)
             raise Refused("CannotRecord", f"{path} cannot be used ({error}); remove it and try again") from error
-
-    def __enter__(self) -> Self:
-        return self
 
     def __exit__(self, *_: object) -> None:
         with self._using() as database:
@@ -80,7 +74,7 @@ class Record:
     def copies(self, bucket: str, key: str) -> dict[str, str]:
         """Map the mark of each copy of a key to the mark of its source. See also `mark_of_losses`."""
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
-        return dict(self._execute(query, (bucket, key)))
+        return dict(self.execute(query, bucket, key))
 
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
         """Return a function like `copies` that must be called with keys in ascending order.
@@ -95,7 +89,7 @@ class Record:
             nonlocal rows, last
             if last is not None and key > last:
                 query = "SELECT key, copy, source FROM copied WHERE bucket = ? AND key >= ? ORDER BY key LIMIT ?"
-                found = self._execute(query, (bucket, key, SCAN_ROWS))
+                found = self.execute(query, bucket, key, SCAN_ROWS)
                 rows, last = {}, None
                 if len(found) == SCAN_ROWS:  # rows of the last key may be missing
                     last = max((each[0] for each in found if each[0] != found[-1][0]), default="")
@@ -108,7 +102,6 @@ class Record:
         return copies
 
     def add(self, bucket: str, key: str, copies: Iterable[tuple[str, str]]) -> None:
-        """Add copies of a key."""
         self.add_all(bucket, [(key, copy, source) for copy, source in copies])
 
     def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
@@ -122,53 +115,40 @@ class Record:
     def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
         """Forget a copy that was replaced or deleted. A new copy with the same mark has another source, and stays."""
         statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
-        self._execute(statement, (bucket, key, copy, source))
+        self.execute(statement, bucket, key, copy, source)
 
     def forget(self, bucket: str) -> None:
         """Forget the copies and settings of a bucket that no longer exists."""
-        self._execute("DELETE FROM copied WHERE bucket = ?", (bucket,))
-        self._execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
+        self.execute("DELETE FROM copied WHERE bucket = ?", bucket)
+        self.execute("DELETE FROM settings WHERE bucket = ?", bucket)
 
     def setting(self, bucket: str, name: str) -> CopiedSetting | None:
         """The value that an import last gave to a setting, if any."""
         query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
-        found = self._execute(query, (bucket, name))
+        found = self.execute(query, bucket, name)
         return CopiedSetting(*found[0]) if found else None
 
     def set_setting(self, bucket: str, name: str, copied: CopiedSetting | None) -> None:
         """Record the value that an import gave to a setting. None removes the record."""
         if copied is None:
-            self._execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))
+            self.execute("DELETE FROM settings WHERE bucket = ? AND name = ?", bucket, name)
         else:
             row = (bucket, name, copied.source, copied.copy)
-            self._execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", row)
+            self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", *row)
 
     def upload(self, bucket: str, key: str, source: str) -> str | None:
         """The id of the unfinished upload of a version."""
         query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
-        found = self._execute(query, (bucket, key, source))
+        found = self.execute(query, bucket, key, source)
         return str(found[0][0]) if found else None
 
     def set_upload(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
         """Store the id of an upload that has begun, or forget it."""
         if upload_id is None:
             statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
-            self._execute(statement, (bucket, key, source))
+            self.execute(statement, bucket, key, source)
         else:
-            self._execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", (bucket, key, source, upload_id))
-
-    def _execute(self, statement: str, values: tuple[object, ...]) -> list[Any]:
-        with self._using() as database:
-            return database.execute(statement, values).fetchall()
-
-    @contextlib.contextmanager
-    def _using(self) -> Iterator[sqlite3.Connection]:
-        """The database, for one thread at a time. Raises Refused (CannotRecord)."""
-        with self._lock:
-            try:
-                yield self._database
-            except sqlite3.Error as error:
-                raise Refused("CannotRecord", f"{self._path.parent} cannot be written: {error}") from error
+            self.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", bucket, key, source, upload_id)
 
 
 def folder() -> Path:

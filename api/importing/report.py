@@ -23,7 +23,8 @@ _RATE_S = 30.0
 
 
 def with_advice(message: str) -> str:
-    """The message of an error. By default only the root key may use a new key, which would lock the readers out."""
+    """The message of an error, with more advice if it suggests `trilith kms add`. By default only root may use a new
+    named key, so other users could not read the objects."""
     more = "; with `--for '*'` all users may use it, as in MinIO" if "trilith kms add" in message else ""
     return message + more
 
@@ -43,7 +44,6 @@ class Names:
                 self.first[name] = reason
 
     def extend(self, other: "Names") -> None:
-        """Add the objects of another list."""
         for name, reason in other.first.items():
             self.add(name, reason)
         self.count += other.count - len(other.first)

@@ -28,7 +28,6 @@ class Sizes:
     small_bytes: int = 0
 
     def add(self, size: int) -> None:
-        """Count a version."""
         self.objects += 1
         self.bytes += size
         self.small_bytes += size if size < CODED_BYTES_MIN else 0

@@ -16,7 +16,7 @@ from api.importing.record import Record
 from api.importing.report import Names, Report, Total, progress
 from api.importing.room import Sizes, lack_of_space, read_room
 from api.importing.settings import Settings, unsupported, versioning
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from api.importing.source_settings import read_settings
 from api.importing.tally import Tally
 from api.importing.workers import Workers
@@ -95,7 +95,7 @@ class Plan:
 
 
 def plan_import(
-    source: Source, access: Access | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
+    source: SourceStore, access: Access | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
 ) -> Plan:
     """Plan the import of `buckets`, by default of all. Without `access`, plan for a cluster that does not exist yet.
 
@@ -116,7 +116,7 @@ def plan_import(
 
 
 def run_import(
-    source: Source,
+    source: SourceStore,
     access: Access,
     buckets: Sequence[str] = (),
     options: Options = _DEFAULTS,
@@ -135,7 +135,12 @@ def run_import(
 
 @contextlib.contextmanager
 def opened_import(
-    source: Source, access: Access, buckets: Sequence[str], options: Options, report: Report, plan: Plan | None = None
+    source: SourceStore,
+    access: Access,
+    buckets: Sequence[str],
+    options: Options,
+    report: Report,
+    plan: Plan | None = None,
 ) -> Iterator[Import]:
     """An import with its record, threads and progress, ready to run passes."""
     with contextlib.ExitStack() as stack:
@@ -159,7 +164,7 @@ def opened_import(
         )
 
 
-def _total(source: Source, names: Sequence[str], plan: Plan | None) -> Total:
+def _total(source: SourceStore, names: Sequence[str], plan: Plan | None) -> Total:
     if plan is not None:
         objects = plan.objects + sum(each.equal + each.altered for each in plan.buckets)
         return Total(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)

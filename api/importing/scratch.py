@@ -1,4 +1,4 @@
-"""Tables in a temporary file, for what grows with the number of keys."""
+"""Tables of SQLite, for what grows with the number of keys."""
 
 import contextlib
 import sqlite3
@@ -9,14 +9,11 @@ from typing import Any, Self
 from cluster.errors import Refused
 
 
-class Scratch:
-    """A temporary database. Thread-safe. All methods may raise Refused (CannotRecord)."""
+class Tables:
+    """A database for several threads. If it fails, the methods raise Refused (CannotRecord) with the text `failure`."""
 
-    def __init__(self, *tables: str) -> None:
-        self._lock = threading.Lock()
-        self._database = sqlite3.connect("", check_same_thread=False)  # SQLite removes the file, also after a kill
-        for statement in ("PRAGMA journal_mode = OFF", "PRAGMA cache_size = -512", *tables):
-            self.execute(statement)
+    def __init__(self, database: sqlite3.Connection, failure: str) -> None:
+        self._lock, self._database, self._failure = threading.Lock(), database, failure
 
     def __enter__(self) -> Self:
         return self
@@ -36,5 +33,14 @@ class Scratch:
             try:
                 yield self._database
             except sqlite3.Error as error:
-                message = f"the listing cannot be kept in a temporary file (TMPDIR): {error}"
-                raise Refused("CannotRecord", message) from error
+                raise Refused("CannotRecord", f"{self._failure}: {error}") from error
+
+
+class Scratch(Tables):
+    """Tables in a temporary file. SQLite removes that file, also after a kill."""
+
+    def __init__(self, *tables: str) -> None:
+        failure = "the listing cannot be kept in a temporary file (TMPDIR)"
+        super().__init__(sqlite3.connect("", check_same_thread=False), failure)
+        for statement in ("PRAGMA journal_mode = OFF", "PRAGMA cache_size = -512", *tables):
+            self.execute(statement)

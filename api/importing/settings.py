@@ -345,7 +345,7 @@ def unsupported(bucket: str, found: SourceSettings) -> Iterator[str]:
 
 
 def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
-    """What is never copied. The ids of single users belong to the other store."""
+    """A line for each thing that is never copied. That includes grants to single users, whose ids mean nothing here."""
     yield from (f"{bucket}: {line}" for line in found.left_out)
     grants = () if found.acl is None else found.acl.grants
     if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:

@@ -21,14 +21,14 @@ _MOVES_MAX = 3
 """A store may first correct the region of the signature, and then name another endpoint."""
 
 
-class Source(NamedTuple):
+class SourceStore(NamedTuple):
     """A store to import. `name` identifies it in the record. `connect` makes a client for one thread."""
 
     name: str
     connect: Callable[[], S3Client]
 
 
-class Place(NamedTuple):
+class BucketEndpoint(NamedTuple):
     """Where a bucket is served, and the region for its signatures."""
 
     endpoint: str
@@ -40,10 +40,12 @@ class SourceClient(S3Client):
 
     retry_after_s_max = 600.0
 
-    def __init__(self, access: Access, region: str = DEFAULT_REGION, places: dict[str, Place] | None = None) -> None:
+    def __init__(
+        self, access: Access, region: str = DEFAULT_REGION, places: dict[str, BucketEndpoint] | None = None
+    ) -> None:
         """Raises Refused (BadProxy)."""
         super().__init__(access, region=region)
-        self._home = self._place = Place(access.endpoint, region)
+        self._home = self._place = BucketEndpoint(access.endpoint, region)
         self._places = {} if places is None else places
         self._proxy = environment_proxy_for(access.endpoint)
 
@@ -68,13 +70,13 @@ class SourceClient(S3Client):
         is_throttled |= status_of(error) == "503" and (error.retry_after_s is not None or error.code == "Http503")
         return THROTTLED_ATTEMPTS if is_throttled else super().attempts_for(error)
 
-    def _move(self, place: Place) -> None:
+    def _move(self, place: BucketEndpoint) -> None:
         if place != self._place:
             self.close()
             self._access = replace(self._access, endpoint=place.endpoint)
             self._place, self._region, self._proxy = place, place.region, environment_proxy_for(place.endpoint)
 
-    def _named_place(self, bucket: str, detail: Mapping[str, str]) -> Place:
+    def _named_place(self, bucket: str, detail: Mapping[str, str]) -> BucketEndpoint:
         """The place that a refusal names. The scheme stays, and requests never leave the source's domain."""
         endpoint, region = self._place
         if detail.get("status") not in ("301", "302", "307", "308", "400"):
@@ -84,7 +86,7 @@ class SourceClient(S3Client):
             named = require_endpoint(f"{urlsplit(endpoint).scheme}://{host}")
             if _is_related(urlsplit(named).hostname or "", urlsplit(self._home.endpoint).hostname or ""):
                 endpoint = named
-        return Place(endpoint, detail.get("region", region))
+        return BucketEndpoint(endpoint, detail.get("region", region))
 
 
 def is_from_source(error: TrilithError) -> bool:

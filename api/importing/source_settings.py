@@ -65,7 +65,8 @@ GROUPS = "http://acs.amazonaws.com/groups/"
 
 
 def name_replication(document: bytes) -> tuple[bytes, list[str]]:
-    """No rules to copy, and a line for each destination: no store reveals its address and key through S3."""
+    """Return an empty document, and a line for each destination. Replication cannot be copied, because no store reveals
+    a destination's address and key through S3."""
     try:
         rules = xml.parse(document, "ReplicationConfiguration").all("Rule")
     except Refused as error:

@@ -48,7 +48,7 @@ class Workers:
         self.submit(limited)
 
     def map[T](self, function: Callable[[Stores, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
-        """Each key with its result, in order. Raises as `wait`."""
+        """Each key with its result, in order. Raises the error of the first job that fails."""
         results: dict[str, T] = {}
 
         def run(key: str, stores: Stores) -> None:

@@ -1,1 +1,1 @@
-"""Native REST dialect (JSON)."""
+"""Trilith's own REST API on the object port, with JSON. It calls `api.operations`, as the S3 dialect does."""

@@ -52,7 +52,7 @@ from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.quotas import require_operator
 from api.operations.transactions.transactions import Transactions
-from api.operations.values import Source, maybe_upload_id
+from api.operations.values import ObjectToCopy, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import Limits
@@ -223,7 +223,7 @@ class NativeDialect:
 
     async def _authorize(
         self, request: NativeRequest, target: Target, action: str, version: Which | None
-    ) -> Source | None:
+    ) -> ObjectToCopy | None:
         """Returns the source if the request is a copy. Raises Refused, Unavailable."""
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key

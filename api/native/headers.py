@@ -13,7 +13,7 @@ from urllib.parse import unquote_to_bytes
 from api.http.digests import ExpectedDigests
 from api.http.version_ids import parse_version
 from api.operations.names import decode_key
-from api.operations.values import Description, Source
+from api.operations.values import Description, ObjectToCopy
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.model import ChecksumAlgorithm, Which
@@ -122,10 +122,10 @@ def copy_source(value: str) -> tuple[str, str]:
     return bucket, decode_key(unquote_to_bytes(raw_key.encode()))
 
 
-def copied(headers: Mapping[str, str]) -> Source:
+def copied(headers: Mapping[str, str]) -> ObjectToCopy:
     """The source in X-Copy-Source and X-Copy-Source-Version. Raises what `copy_source` and `parse_version` do."""
     version = headers.get(COPY_SOURCE_VERSION)
-    return Source(*copy_source(headers[COPY_SOURCE]), None if version is None else parse_version(version))
+    return ObjectToCopy(*copy_source(headers[COPY_SOURCE]), None if version is None else parse_version(version))
 
 
 def replaces_metadata(headers: Mapping[str, str]) -> bool:

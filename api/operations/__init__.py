@@ -1,1 +1,1 @@
-"""What can be done with buckets, objects and uploads; shared by both dialects."""
+"""The operations on buckets, objects and uploads, which the S3 dialect and the REST API both call."""

@@ -25,7 +25,7 @@ from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads, opened
 from api.operations.put_command import put_command, storing
-from api.operations.values import Changes, Description, NewObject, Source, Unlocked, Written, shown_version
+from api.operations.values import Changes, Description, NewObject, ObjectToCopy, Unlocked, Written, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition, CopyObject
@@ -51,7 +51,7 @@ class Copies(Reads):
 
     async def copy(
         self,
-        source: Source,
+        source: ObjectToCopy,
         target: tuple[str, str],
         new: NewObject[Changes],
         *,
@@ -132,7 +132,7 @@ class Copies(Reads):
                 return replace(written, source_version_id=source_id, encryption=self._keys.shown_for(choice))
 
     async def _origin(
-        self, source: Source, source_key: bytes | None, condition: Condition, call: Call, *, with_holders: bool
+        self, source: ObjectToCopy, source_key: bytes | None, condition: Condition, call: Call, *, with_holders: bool
     ) -> tuple[Unlocked | None, Refused | None]:
         """Find and unlock the source. A refusal is returned instead of raised if an earlier attempt may have succeeded,
         which may also have replaced the source's key."""

@@ -23,7 +23,7 @@ from api.http.records import record
 from api.http.version_ids import id_of
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
-from api.operations.values import Source, Unlocked
+from api.operations.values import ObjectToCopy, Unlocked
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from cluster.machine import whole_cores
@@ -193,7 +193,9 @@ class Reads:
             heads += (opened_head(part, key) for part in answer.parts)
         return tuple(heads), len(numbers) > len(heads)
 
-    async def source(self, source: Source, condition: Condition, call: Call, *, with_holders: bool) -> ObjectFound:
+    async def source(
+        self, source: ObjectToCopy, condition: Condition, call: Call, *, with_holders: bool
+    ) -> ObjectFound:
         """The source of a copy, if the condition holds. `with_holders`: its bytes will be read.
 
         Raises Refused: what `find` does, PreconditionFailed, InvalidObjectState, InvalidRequest for a delete marker

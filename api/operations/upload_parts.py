@@ -24,7 +24,7 @@ from api.operations.multipart_completion import check_number, part_algorithms
 from api.operations.object_reads import Reads, opened
 from api.operations.quotas import check_room
 from api.operations.upload_reads import UploadReads
-from api.operations.values import PartStored, Source, shown_version
+from api.operations.values import ObjectToCopy, PartStored, shown_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
@@ -139,7 +139,7 @@ class UploadParts:
 
     async def copy(
         self,
-        source: Source,
+        source: ObjectToCopy,
         span_of: Callable[[int], Span],
         target: tuple[str, str, bytes, int],
         *,
@@ -176,7 +176,7 @@ class UploadParts:
         self,
         target: _Target,
         number: int,
-        source: Source,
+        source: ObjectToCopy,
         found: ObjectFound,
         key: ObjectKey | None,
         span: Span,

@@ -72,7 +72,7 @@ class NewObject[D: (Description, Changes) = Description]:
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class ObjectToCopy:
     """The object that is copied: its current version, or the one named."""
 
     bucket: str

@@ -1,1 +1,1 @@
-"""What a cluster does for edges: their protocol and registry, and the references, tickets and blocks that they get."""
+"""The cluster's side of the edge protocol: it registers edges, decides their requests, and sends them blocks."""

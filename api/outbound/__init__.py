@@ -1,1 +1,1 @@
-"""Calls to outside services."""
+"""The HTTP client and the TLS settings with which the cluster calls outside services, such as webhooks and Vault."""

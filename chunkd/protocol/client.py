@@ -20,11 +20,11 @@ from chunkd.protocol.host_ceiling import Direction, host_ceiling
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
 from chunkd.protocol.patience import BEGIN_SHARE, no_budget, part_of
 from chunkd.protocol.pieces import (
+    ChunkSource,
     GivenBytes,
     PassedFile,
     Pieces,
     SentBytes,
-    Source,
     corrupt_block,
     idempotent,
     piece_buffer,
@@ -403,14 +403,14 @@ class ChunkClient:
                     await self._request(stream, Method.GET, body, deadline, trace_id, space)
                     return stream, await self._response(stream, messages.GetResponse, patient=background)
 
-            async def request_rest(start: int) -> Source:
+            async def request_rest(start: int) -> ChunkSource:
                 return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0], on_bytes)
 
             known = self._hash_lists.get(chunk_id)
             as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
             body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, background=background)
             stream, found = await request(body)
-            source: Source = SentBytes(stream, on_bytes)
+            source: ChunkSource = SentBytes(stream, on_bytes)
             if found.as_file:
                 with idempotent():
                     source = PassedFile(await stream.receive_file(), request_rest)

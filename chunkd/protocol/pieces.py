@@ -18,7 +18,7 @@ from cluster.limits import BLOCK_BYTES
 from cluster.rpc.transfer import OnBytes, TransferStream
 
 
-class Source(Protocol):
+class ChunkSource(Protocol):
     """Where the unverified bytes of a chunk come from, in order."""
 
     async def read_into(self, view: memoryview, offset: int) -> None:
@@ -65,11 +65,11 @@ class GivenBytes:
 class PassedFile:
     """The daemon's open file. `request_rest` lets the daemon send what the page cache does not have."""
 
-    def __init__(self, fd: int, request_rest: Callable[[int], Awaitable[Source]]) -> None:
+    def __init__(self, fd: int, request_rest: Callable[[int], Awaitable[ChunkSource]]) -> None:
         self._disk = Disk()
         self._fd = fd
         self._request_rest = request_rest
-        self._rest: Source | None = None
+        self._rest: ChunkSource | None = None
 
     async def read_into(self, view: memoryview, offset: int) -> None:
         """See Source."""
@@ -103,7 +103,7 @@ class Pieces:
 
     def __init__(
         self,
-        source: Source,
+        source: ChunkSource,
         peer: str,
         chunk_id: bytes,
         hashes: bytes,

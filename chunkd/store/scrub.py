@@ -42,7 +42,7 @@ YIELD_SHARE = 0.05
 _log = get_logger("chunkd")
 
 
-class Position(msgspec.Struct, frozen=True):
+class ScrubPosition(msgspec.Struct, frozen=True):
     """The last chunk file and the last record that were verified. `done_ms` is the end of the last complete scrub, in
     milliseconds since 1970."""
 
@@ -73,11 +73,11 @@ class Scrub:
         self.pace = ScrubPace(self._interval_s, clock())
         self._names: deque[Name | Record] = deque()
         self._bad = 0
-        self._position = Position()
+        self._position = ScrubPosition()
         with suppress(OSError, *UNDECODABLE):
             content = self._file.read_bytes()
             text = content if content.endswith(b"}") else decode_line(content)  # earlier releases wrote no line end
-            self._position = msgspec.json.decode(text, type=Position)
+            self._position = msgspec.json.decode(text, type=ScrubPosition)
 
     @property
     def done_ms(self) -> int:
@@ -145,7 +145,7 @@ class Scrub:
             return True
         if self._position.chunk_id or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
-            self._position, self._bad = Position(done_ms=int(time.time() * 1000)), 0
+            self._position, self._bad = ScrubPosition(done_ms=int(time.time() * 1000)), 0
             return self._read_page()
         return False
 

@@ -15,7 +15,7 @@ from api.http.ranges import Span
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.operations.operations import Operations
-from api.operations.values import Changes, Description, NamedPart, NewObject, Source, Written
+from api.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy, Written
 from cluster.limits import Limits
 from cluster.sealing import Sealer
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
@@ -94,7 +94,7 @@ class Caller:
 
     async def copy(
         self,
-        source: Source,
+        source: ObjectToCopy,
         key: str,
         bucket: str = "bucket",
         new: NewObject = UNCHANGED,

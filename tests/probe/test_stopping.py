@@ -11,7 +11,7 @@ import trio
 
 from api.data.late_acks import ShortReports
 from api.data.writer import Writer
-from api.host.folders.monitor import Care
+from api.host.folders.monitor import FolderMonitor
 from api.minio.server import run as command
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
@@ -136,12 +136,12 @@ def test_a_pause_kills_no_extra_process_that_is_stopping():
 
 
 def test_a_stop_wins_over_a_restart_that_becomes_due_at_that_moment():
-    async def ask_for_a_restart(_care):
+    async def ask_for_a_restart(_monitor):
         await until(is_due.is_set)
         WORLD.send_signal(WORLD.process, signal.SIGTERM)
         await trio.to_thread.run_sync(time.sleep, 0.01)
 
-    Care.run, is_due = ask_for_a_restart, threading.Event()
+    FolderMonitor.run, is_due = ask_for_a_restart, threading.Event()
     (site := Site()).start()
     supervisor = site.process("server")
     is_due.set()

@@ -15,7 +15,8 @@ from metaraft.backup.save import Watcher, save
 
 
 def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool, records: bool = False) -> Manifest:
-    """Save the metadata of the running cluster to a file. Raises as `metaraft.backup.save.save`."""
+    """Save the metadata of the running cluster to a file. Raises Refused (FileExists) unless `replace` is set or the
+    file is new, and Unavailable if no member sends a snapshot."""
     quiet()
     save_to = partial(
         save, config, operator_identity(config), replace=replace, watcher=_Progress(progress), records=records

@@ -12,7 +12,7 @@ from api.client.endpoint import Access
 from api.client.progress import shown
 from api.importing.report import Names, Report
 from api.importing.run import BucketPlan, Options, Plan, plan_import, run_import
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
 
@@ -20,7 +20,7 @@ _DIFFERENCES = "check these before you switch the applications:"
 
 
 def import_and_print(
-    source: Source, access: Access, buckets: Sequence[str], options: Options, *, plan: bool, as_json: bool
+    source: SourceStore, access: Access, buckets: Sequence[str], options: Options, *, plan: bool, as_json: bool
 ) -> None:
     """Plan or run an import, and print the result. Exits with INCOMPLETE if an object is not copied."""
     if plan:

@@ -12,7 +12,7 @@ from api.client.endpoint import Access, find, require_endpoint
 from api.importing.follow import follow_source
 from api.importing.report import Report
 from api.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
-from api.importing.source import Place, Source, SourceClient
+from api.importing.source import BucketEndpoint, SourceClient, SourceStore
 from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
 from cluster.typed_files import read_text
@@ -65,8 +65,8 @@ def s3(
     if origin.endpoint == access.endpoint:
         raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
-    places: dict[str, Place] = {}
-    source = Source(origin.endpoint, lambda: SourceClient(origin, region, places))
+    places: dict[str, BucketEndpoint] = {}
+    source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, places))
     options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags)
     if plan or not follow:
         import_and_print(source, access, buckets, options, plan=plan, as_json=as_json)

@@ -11,7 +11,7 @@ import msgspec
 
 from api.client.progress import shown
 from api.client.value_warnings import has_placeholder, prefix_warning, rights_warning, size_warning, suffix_warning
-from api.declarations.schema import SECRETS, Declaration, Source, Table, parse, refuse_problems
+from api.declarations.schema import SECRETS, Declaration, Table, TextSource, parse, refuse_problems
 from api.terminal import say
 from cluster.errors import Refused
 from cluster.typed_files import name_of, read_required, read_secret, read_text
@@ -30,7 +30,7 @@ def read_declaration(file: str) -> Declaration:
         raise Refused("InvalidDeclaration", f"{name_of(file)} is not TOML: {error}") from None
 
     def resolved(value: Any, *path: str) -> Any:
-        if isinstance(value, Source) and not value.stored:
+        if isinstance(value, TextSource) and not value.stored:
             try:
                 return _text_of(value, Path(file).parent, is_line=path[2] in SECRETS - {"certificate"})
             except (OSError, ValueError) as error:
@@ -82,7 +82,7 @@ def _warning(text: str, path: tuple[str, ...]) -> str:
     return ""
 
 
-def _text_of(source: Source, folder: Path, *, is_line: bool) -> str:
+def _text_of(source: TextSource, folder: Path, *, is_line: bool) -> str:
     """Raises ValueError for an empty text, which would remove a password or a policy; OSError."""
     if source.env:
         if not (text := os.environ.get(source.env, "").strip()):

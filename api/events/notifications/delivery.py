@@ -12,7 +12,7 @@ import trio
 from api.events.changed_versions import changed_version
 from api.events.notifications.messages import event_message, gap_message, stream_id
 from api.events.notifications.rules import Selector
-from api.events.records import Source, event_record, minio_record
+from api.events.records import EventSource, event_record, minio_record
 from api.events.senders import Sender, load
 from api.events.targets import destination_of
 from api.feed.follower import Handler
@@ -63,7 +63,7 @@ class Deliveries:
         Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
         """
         (target,) = (await self._meta.read(GetTarget(subscription.name))).targets
-        source = Source(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
+        source = EventSource(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
         async with self._sender(target) as sender:
             yield _Notifier(self._config.cluster_id, source, subscription, sender, target.format, self._meta)
 
@@ -104,7 +104,7 @@ class _Notifier:
     def __init__(
         self,
         cluster_id: str,
-        source: Source,
+        source: EventSource,
         subscription: Subscription,
         sender: Sender,
         format_: MessageFormat,

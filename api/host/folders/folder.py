@@ -1,7 +1,7 @@
-"""One given folder. Its drive may be missing, full, read-only or frozen, or hang, at any time.
+"""One of the folders that a host was given. At any time its drive may be missing, full, read-only or frozen, or hang.
 
 Each access runs in a thread that can be abandoned. Reads and writes have a thread each, because a frozen drive can
-still be read. Nothing reaches the drive while nothing changes, so it can sleep.
+still be read. The drive is not accessed while nothing changes, so it can spin down.
 """
 
 import errno
@@ -37,9 +37,12 @@ _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
 
 
 @dataclass(frozen=True)
-class Look:
-    """What a folder has. `written` names the files that are younger than the copy. `disks` and `nodes`, the folders of
-    nodes that are not empty, are keyed by their inner paths."""
+class FolderScan:
+    """What one scan has found in a folder.
+
+    `written` names the small files that were modified later than the `copy`. `nodes` names the subfolders of nodes that
+    are not empty. `disks` has the format of each disk, by its path in the folder.
+    """
 
     identity: str = ""
     copy: Copy | None = None
@@ -59,14 +62,15 @@ class Look:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster to which the folder belongs, if any. A recovery changes only the disks of further folders."""
+        """The id of the cluster to which the folder belongs, if any. The id on its disks wins over the one in its
+        configuration, because a recovery rewrites the configuration only in the first folder."""
         ids = [disk.cluster_id for disk in self.disks.values()]
         named = config.cluster_id if (config := self.config) else ""
         return named if named in ids else min(ids, default=named)
 
 
 class Access:
-    """One access to a drive at a time, and the error of the last one."""
+    """Runs one access to a drive at a time, in a thread. `error` is the error of the last access."""
 
     def __init__(self) -> None:
         self.error: Exception | None = None
@@ -78,7 +82,7 @@ class Access:
         return self._thread.is_alive()
 
     def start(self, work: Callable[[], None]) -> "Access":
-        """Does nothing while an earlier access hangs."""
+        """Start `work` in the thread, unless an earlier access still hangs."""
 
         def run() -> None:
             try:
@@ -89,34 +93,35 @@ class Access:
                 self.error = None
 
         if not self.hangs:
-            use_one_heap()  # the roles are forks of this process
+            use_one_heap()  # the roles are forks of this process, and would inherit a heap for each thread
             self._thread, self._began = threading.Thread(target=run, daemon=True), time.monotonic()
             self._thread.start()
         return self
 
     def wait(self, seconds: float) -> None:
-        """Wait until the access has ended, or has taken that long."""
+        """Wait until the access has ended, or until `seconds` have passed since its start."""
         if self.hangs:
             self._thread.join(max(0.0, self._began + seconds - time.monotonic()))
-        if isinstance(self.error, ProgramReplaced):  # no fault of the drive
+        if isinstance(self.error, ProgramReplaced):  # this is no fault of the drive, and must restart the host
             raise self.error
 
 
 class Folder:
-    """`known` has the files as they were last accepted or written. The methods block, and raise OSError."""
+    """One folder with its lock. `known` has the small files as the host has last accepted or written them. The methods
+    block, and raise OSError if the drive fails."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.reading, self.writing = Access(), Access()
         self.known: Files | None = None
-        self._look = Look()
+        self._scan = FolderScan()
         self._lock: int | None = None
         self._published: tuple[Endpoints | None] | None = None
 
     @property
-    def look(self) -> Look:
+    def scan(self) -> FolderScan:
         """The result of the last `read`; empty if that has failed or hangs."""
-        return Look() if self.reading.hangs or self.reading.error else self._look
+        return FolderScan() if self.reading.hangs or self.reading.error else self._scan
 
     @property
     def hangs(self) -> bool:
@@ -140,36 +145,38 @@ class Folder:
 
     def contents(self, config: Config) -> Contents:
         """The nodes of a cluster in this folder. Does not block."""
-        look = self.look
-        if look.cluster_id not in ("", config.cluster_id):
+        scan = self.scan
+        if scan.cluster_id not in ("", config.cluster_id):
             return Contents(is_empty=False)
-        found = {node.name: node.name for node in config.nodes if node.name in look.nodes}
-        for inner, disk in look.disks.items():
+        found = {node.name: node.name for node in config.nodes if node.name in scan.nodes}
+        for inner, disk in scan.disks.items():
             found |= {
                 node.name: inner for node in config.chunkd if disk.disk_id == node.disk_id or disk.node == node.name
             }
-        return Contents(found, look.mount, look.is_empty or look.copy is not None, self.reading.hangs)
+        return Contents(found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs)
 
     def read(self) -> None:
-        """Lock the folder if it has a lock file, and look at it. Raises also as `take_lock`."""
+        """Lock the folder if it has a lock file, and scan it. Raises Refused (AlreadyRunning, CannotLock) if another
+        process has the lock, or if the file system has no locks."""
         try:
             if self._lock is not None and not is_named(self.path / RUN_NAME / LOCK_FILE, self._lock):
                 self.release()
             if self._lock is None:
                 with suppress(FileNotFoundError):
                     self._lock = take_lock(self.path / RUN_NAME, creates=False)
-                    if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server left without `withdraw`
+                    if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server did not stop cleanly
                         os.environ[CRASHED_VARIABLE] = "1"
-            look = _look_at(self.path)
+            scan = _scan_folder(self.path)
         except OSError:
             self.release()  # the drive must be free to be unmounted
             raise
-        if look.identity != self._look.identity or (look.copy is None) > (self._look.copy is None):
+        if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
             self.known = self.writing.error = None
-        self._look = look
+        self._scan = scan
 
     def claim(self) -> None:
-        """Lock the folder, and check that it takes writes. Raises also as `take_lock`."""
+        """Lock the folder, and check that it takes writes. Raises Refused (AlreadyRunning, CannotLock) if the lock
+        cannot be taken."""
         with suppress(FileNotFoundError):  # fails on a read-only drive, and waits for a frozen one
             os.rmdir(self.path / ".trilith-probe")
         if self._lock is None:
@@ -179,28 +186,30 @@ class Folder:
             self._lock = take_lock(self.path / RUN_NAME)
 
     def store(self, copy: Copy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
-        """Make the files equal to those in `copy`. A content that would be lost stays as `NAME.damaged`."""
-        _require_same(self.path, (look := self._look).identity)
+        """Make the small files equal to those in `copy`, except for the `spared` ones. If a file has unknown content,
+        that content is kept as `NAME.damaged`."""
+        _require_same(self.path, (scan := self._scan).identity)
         self.claim()
         known = self.known = {} if self.known is None else self.known
-        for name in sorted({*look.files, *copy.files} - {*spared}):
-            found, wanted = look.files.get(name), copy.files.get(name)
+        for name in sorted({*scan.files, *copy.files} - {*spared}):
+            found, wanted = scan.files.get(name), copy.files.get(name)
             if found != wanted:
                 if found and found != known.get(name):
                     put_file(self.path, f"{Path(name).name}.damaged", found)
                 put_file(self.path, name, wanted)
             known.pop(name, None)
             known.update({} if wanted is None else {name: wanted})
-        if keeps_copy and look.copy != copy:
+        if keeps_copy and scan.copy != copy:
             write_copy(self.path, copy)
 
     def settle(self, copy: Copy) -> None:
-        """Write a copy that has the files of the last `store`."""
-        _require_same(self.path, self._look.identity)
+        """Write only `cluster.copy`. The files in `copy` must be those of the last `store`."""
+        _require_same(self.path, self._scan.identity)
         write_copy(self.path, copy)
 
     def publish(self, endpoints: Endpoints | None) -> None:
-        """Show scripts the pid and the endpoints of a host that runs from a work folder, as far as there is space."""
+        """Write the pid file and the endpoints of a host that runs from a work folder, because scripts look for them
+        here. A full drive is no error."""
         if self._published != (endpoints,):
             with suppress(OSError):
                 (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
@@ -208,7 +217,7 @@ class Folder:
                 if endpoints is not None:
                     write_endpoints(self.path, endpoints)
                 self._published = (endpoints,)
-                sync_directory(self.path / RUN_NAME)  # the pid file shows a power cut to the next start
+                sync_directory(self.path / RUN_NAME)  # after a power cut, the next start must find the pid file
 
     def withdraw(self) -> None:
         """Undo `publish`."""
@@ -223,11 +232,12 @@ class Folder:
                 os.close(lock)
 
     def mend_modes(self) -> list[str]:
-        """Close the keys and the data to other users. Returns the names of the keys that stay open."""
-        look = self._look
-        names = [*filter(_SECRET.fullmatch, (*look.files, COPY_FILE))]
-        names += [FILE_NAME] * bool(look.config and look.config.has_secrets)
-        for name in (RUN_NAME, "audit", *look.nodes):
+        """Remove the permissions that other users have on the keys and the data. Returns the names of the keys that
+        stay open."""
+        scan = self._scan
+        names = [*filter(_SECRET.fullmatch, (*scan.files, COPY_FILE))]
+        names += [FILE_NAME] * bool(scan.config and scan.config.has_secrets)
+        for name in (RUN_NAME, "audit", *scan.nodes):
             _close(self.path / name, 0o077)
         _close(self.path / FILE_NAME, 0o022)
         _close(self.path / "metrics.token", 0o007)
@@ -254,9 +264,9 @@ class Folder:
             trial.unlink(missing_ok=True)
 
 
-def _look_at(folder: Path) -> Look:
+def _scan_folder(folder: Path) -> FolderScan:
     if (outer := _standing_for(folder)) != folder:
-        return Look(identity_of(outer), mount=_mount_of(outer))
+        return FolderScan(identity_of(outer), mount=_mount_of(outer))
     identity, names, copy = identity_of(folder), os.listdir(folder), read_copy(folder)
     files, disks, nodes, written = read_files(folder, copy.files if copy else ()), {}, set(), set()
     for name in (".", *filter(_NODE.fullmatch, names)):
@@ -269,12 +279,13 @@ def _look_at(folder: Path) -> Look:
                 written.add(name)
     mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
-    _require_same(folder, identity)  # the mount point below must not be recorded as the place of these nodes
-    return Look(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
+    _require_same(folder, identity)  # after an unmount, the bare mount point must not count as the nodes' place
+    return FolderScan(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
 
 
 def _standing_for(folder: Path) -> Path:
-    """A new drive in place of one of MinIO lacks the inner folder, and counts as empty."""
+    """The folder to scan. A new drive that replaces a drive of MinIO has no `.trilith` yet, so its top folder is
+    scanned."""
     return folder.parent if folder.name == INNER_NAME and not os.path.lexists(folder) else folder
 
 
@@ -290,7 +301,8 @@ def _require_same(folder: Path, identity: str) -> None:
 
 
 def _close(path: Path, bits: int) -> bool:
-    """Remove permissions, and return whether they are gone. The target of a link is not Trilith's own."""
+    """Remove permission bits, and return whether they are gone. A link is left alone, because its target may belong to
+    another program."""
     try:
         if (mode := path.lstat().st_mode) & bits and not stat.S_ISLNK(mode):
             path.chmod(stat.S_IMODE(mode) & ~bits)

@@ -1,7 +1,8 @@
-"""All folders on which a host runs, and the one state of its small files. All methods block.
+"""All folders on which a host runs, and the one current state of its small files. All methods block.
 
-* No folder is the first. The newest copy counts, together with the changes of the plain files in any folder.
-* The folder of a fork is neither used nor changed. No cluster key is dropped unless this history has removed it.
+* All folders have the same rank. The current state is the newest `cluster.copy`, together with the changes that
+  somebody has made to the plain files in any folder.
+* The folder of a fork (`forks`) is neither used nor changed. A cluster key is dropped only if this history removed it.
 * The processes run from `base`. That is the given folder if there is only one and it can have sockets, and otherwise a
   work folder.
 * `trilith up` has one folder, keeps no copies unless the folder has them, and takes its disks from `cluster.toml`.
@@ -47,7 +48,7 @@ from cluster.local.takeover import outer_folder
 from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, path_key
 
 HANG_S = 5.0
-"""The host goes on without a folder that takes longer, until it responds (chosen)."""
+"""If an access to a folder takes longer, the host continues without that folder until it responds (chosen)."""
 
 PATIENCE_S = 60.0
 """How long a start waits for folders that it cannot do without: drives may have to spin up (chosen)."""
@@ -78,7 +79,7 @@ class FolderSet(ExitStack):
     @property
     def own(self) -> list[Folder]:
         """The folders that have data of this host, or are to get some."""
-        return [one for one in self.folders if str(one.path) in self._placement.own and one.look.identity]
+        return [one for one in self.folders if str(one.path) in self._placement.own and one.scan.identity]
 
     def folder_of(self, node: str) -> Folder | None:
         """The given folder of a member or a disk."""
@@ -86,11 +87,12 @@ class FolderSet(ExitStack):
         return next((one for one in self.folders if found and str(one.path) == found.folder), None)
 
     def open(self, create: Callable[[], object]) -> None:
-        """Lock the folders, mend their small files, and set `base`. If no folder has a cluster, `create` makes one in
-        the first. Raises Refused, Unavailable (DriveHangs), OSError."""
+        """Lock the folders, repair their small files, and set `base`. If no folder has a cluster, `create` makes one in
+        the first folder. Raises Refused if the folders do not make up one usable host, and Unavailable (DriveHangs) if
+        a hanging folder may have the only cluster."""
         self.callback(self._release)
         self._read_first()
-        if not any(one.look.copy or FILE_NAME in one.look.files for one in self.folders):
+        if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
             self._create(create)
         self._choose_copy()
         for one in self._of_cluster():
@@ -105,7 +107,8 @@ class FolderSet(ExitStack):
         self.refresh(marks=True)
 
     def can_run_in_place(self) -> bool:
-        """Whether the only folder takes its mended files, the sockets and the pid files."""
+        """Whether the host can run from its only folder. That folder must take the small files, sockets and pid
+        files."""
         (one,) = self.folders
         if not one.hangs:
             with suppress(OSError):
@@ -117,15 +120,18 @@ class FolderSet(ExitStack):
 
     def use_work_folder(self) -> None:
         """Change `base` to a work folder. No process may run."""
-        self.base = self.enter_context(work_folder([one.look.identity for one in self.own]))
+        self.base = self.enter_context(work_folder([one.scan.identity for one in self.own]))
         self._in_work = read_files(self.base)
         self._fill_work_folder()
         self._link()
 
     def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
-        """Look at all folders, follow the changes of files and drives, and store the result in each folder. Returns why
-        no drive has it, or nothing. With `trusts_base`, the changes in `base` are known to be no damage. A start and
-        a stop set `marks`, so that the folders differ from those of any copy."""
+        """Scan all folders, accept the changes of files and drives, and store the new state in each folder.
+
+        Returns the empty string if at least one drive has the state, and otherwise the reasons. With `trusts_base`, no
+        change in `base` counts as damage. `marks` makes a new generation even if nothing has changed. A start and a
+        stop do that, so that a copy of the folders which runs elsewhere is recognized as a fork.
+        """
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
         busy = {one for one in self.folders if one.hangs}
@@ -138,7 +144,7 @@ class FolderSet(ExitStack):
         self._fill_work_folder()
         self._place()
         if self.is_server and self._relocated() != self._config:
-            with suppress(Unavailable):  # a command changes the file, and this is repeated after it
+            with suppress(Unavailable):  # a command is editing the file; the next refresh tries again
                 edit_config(str(self.base), self._relocate)
                 self._take_base()
         if marks and len(self.folders) > 1:
@@ -150,13 +156,13 @@ class FolderSet(ExitStack):
         return "" if any(not one.problem for one in self.own) else "; ".join(problems)
 
     def findings(self) -> list[Finding]:
-        """What the status shows. Does not block."""
+        """The problems of the folders, for the status. Does not block."""
         found: list[Finding] = []
         for one in self.folders:
             disks = [node.name for node in self._config.chunkd if self.folder_of(node.name) is one]
             if one.problem:
                 found.append(self.problem_of(one))
-            elif one.look.cluster_id not in ("", self._config.cluster_id):
+            elif one.scan.cluster_id not in ("", self._config.cluster_id):
                 found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
             elif self._is_fork(one):
                 text = (
@@ -185,8 +191,8 @@ class FolderSet(ExitStack):
 
     def recovery(self) -> str:
         """The command that makes a cluster from what is left in the folders. Does not block."""
-        found = [one for one in self.folders if one.look.disks] or self.folders
-        disks = [str(one.path / inner) for one in found[1:] for inner in one.look.disks]
+        found = [one for one in self.folders if one.scan.disks] or self.folders
+        disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
         members = [str(one.path) for one in found[:3]] if len(found) > 1 else []
         return recover(str(found[0].path), disks, members)
 
@@ -198,13 +204,13 @@ class FolderSet(ExitStack):
             one.read()
 
         self._read(read, HANG_S)
-        if sum(bool(one.look.config) for one in self.folders) < max(2, len(self.folders) - 1):
+        if sum(bool(one.scan.config) for one in self.folders) < max(2, len(self.folders) - 1):
             for one in self.folders:
                 one.reading.wait(PATIENCE_S)
         _raise_refusals(one.reading.error for one in self.folders)
-        is_new = not any(one.look.config for one in self.folders)
+        is_new = not any(one.scan.config for one in self.folders)
         for one in self.folders:  # a mount point without its drive often belongs to root
-            if not one.hangs and (is_new or one.look.config):
+            if not one.hangs and (is_new or one.scan.config):
                 require_rights(one.path)
 
     def _create(self, create: Callable[[], object]) -> None:
@@ -221,20 +227,20 @@ class FolderSet(ExitStack):
         self._read(Folder.read, PATIENCE_S)
 
     def _choose_copy(self) -> None:
-        owners = {one.look.cluster_id: one.path for one in self.folders if one.look.cluster_id}
+        owners = {one.scan.cluster_id: one.path for one in self.folders if one.scan.cluster_id}
         if len(owners) > 1:
             names = " and ".join(map(str, owners.values()))
             advice = "give the folders of one. After a recovery, `trilith disk add` takes a folder of the old cluster"
             raise Refused("BadFolder", f"{names} belong to different clusters; {advice}")
-        looks = [one.look for one in self.folders if one.look.config]
-        looks = [look for look in looks if look.config and look.config.cluster_id in owners] or looks
-        for one in () if looks else self.folders:
-            if one.look.copy or FILE_NAME in one.look.files:
-                load(one.path / FILE_NAME)  # names the cause
-        if not looks:
+        scans = [one.scan for one in self.folders if one.scan.config]
+        scans = [scan for scan in scans if scan.config and scan.config.cluster_id in owners] or scans
+        for one in () if scans else self.folders:
+            if one.scan.copy or FILE_NAME in one.scan.files:
+                load(one.path / FILE_NAME)  # raises with the reason why the file is not valid
+        if not scans:
             raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery()}")
-        if (chosen := forks.choose(looks)) is None:
-            uses = ", ".join(f"{one.path} at {_time_of(one.look.copy)}" for one in self.folders if one.look.copy)
+        if (chosen := forks.choose(scans)) is None:
+            uses = ", ".join(f"{one.path} at {_time_of(one.scan.copy)}" for one in self.folders if one.scan.copy)
             raise Refused(
                 "BadFolder",
                 f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
@@ -242,7 +248,7 @@ class FolderSet(ExitStack):
                 "most of the metadata, that start names the recovery",
             )
         self._copy = chosen
-        self.keeps_copies |= any(look.copy for look in looks)
+        self.keeps_copies |= any(scan.copy for scan in scans)
 
     def _refuse_placement(self) -> None:
         if not self.is_server:
@@ -287,12 +293,13 @@ class FolderSet(ExitStack):
 
     def _of_cluster(self) -> list[Folder]:
         return [
-            one for one in self.folders if one.look.cluster_id == self._config.cluster_id and not self._is_fork(one)
+            one for one in self.folders if one.scan.cluster_id == self._config.cluster_id and not self._is_fork(one)
         ]
 
     def _is_fork(self, one: Folder) -> bool:
-        """A recovery gives a folder of the old cluster a new use, whatever its copy says."""
-        copy, config = one.look.copy, one.look.config
+        """Whether a folder has another history of this cluster. A folder whose copy is from the cluster before a
+        recovery is no fork."""
+        copy, config = one.scan.copy, one.scan.config
         if copy is None or config is None or config.cluster_id != self._config.cluster_id:
             return False
         return not forks.knows(self._copy, copy)
@@ -301,24 +308,25 @@ class FolderSet(ExitStack):
         return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self._config)
 
     def _take_changes(self, one: Folder, *, is_start: bool) -> None:
-        """Take the files that somebody has changed in a folder, unless they have also changed elsewhere."""
-        look = one.look
+        """Accept the files that somebody has changed in a folder, unless they are damaged or have also changed
+        elsewhere."""
+        scan = one.scan
         if one.known is None:
-            one.known = dict(look.copy.files if look.copy else look.files)
-            if look.copy is None or look.copy.generation not in (*self._copy.history, self._copy.generation):
+            one.known = dict(scan.copy.files if scan.copy else scan.files)
+            if scan.copy is None or scan.copy.generation not in (*self._copy.history, self._copy.generation):
                 self._keep_unknown_keys(one.known.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
         self._mistaken.discard(one)
-        for name in sorted({*one.known, *look.files}):
-            before, found, file = one.known.get(name), look.files.get(name), one.path / name
+        for name in sorted({*one.known, *scan.files}):
+            before, found, file = one.known.get(name), scan.files.get(name), one.path / name
             if found == before:
                 continue
             is_routine = not is_start and one.path == self.base and name not in (FILE_NAME, *KEYS) and found != b""
-            is_routine |= found is None and is_superseded(name, look.files, look.written)
+            is_routine |= found is None and is_superseded(name, scan.files, scan.written)
             if found != self._copy.files.get(name):
-                if not is_routine and is_damaged(name, before, found, was_written=name in look.written):
+                if not is_routine and is_damaged(name, before, found, was_written=name in scan.written):
                     self._note(f"{file} was {'missing' if found is None else 'damaged'}, so its copy is used")
                     continue
-                if name == FILE_NAME and config_in(look.files) is None:
+                if name == FILE_NAME and config_in(scan.files) is None:
                     if is_start:
                         _refuse_mistake(file)
                     self._mistaken.add(one)
@@ -339,7 +347,7 @@ class FolderSet(ExitStack):
             self._note(f"{file} had a key that the other folders lack; that file stays as {CLUSTER_KEY}.replaced-*")
 
     def _take_base(self) -> None:
-        """Only Trilith writes to a work folder, so its changes are no damage."""
+        """Accept the changes in `base` without a check for damage. Only Trilith writes to a work folder."""
         before = self._in_work if is_work_folder(self.base) else self._copy.files
         found = self._in_work = read_files(self.base, before)
         if config_in(found) is not None and all(name in found for name in KEYS if name in before):
@@ -360,7 +368,8 @@ class FolderSet(ExitStack):
             self._copy = forks.successor(new)
 
     def _settle(self, busy: set[Folder]) -> None:
-        """Record that the folders have stored the present generation. The `busy` ones were writing another."""
+        """Mark the present generation as settled if the folders of most members have stored it. The `busy` folders do
+        not count, because they were still writing an earlier generation."""
         if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
             stored = [one for one in self.own if not one.problem and one not in busy]
             nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
@@ -392,7 +401,7 @@ class FolderSet(ExitStack):
             nodes: list[Server] = [*config.chunkd, *config.member]
             found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
             # The folder of `trilith up --disk` may have only the configuration.
-            plain = {str(one.path) for one in self._of_cluster() if one.look.config and not one.look.disks}
+            plain = {str(one.path) for one in self._of_cluster() if one.scan.config and not one.scan.disks}
             plain &= {*found.spare}
             spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
             self._placement = found._replace(own=found.own | plain, spare=sorted(spare))
@@ -401,7 +410,9 @@ class FolderSet(ExitStack):
     def _relocate(self, document: Document) -> None:
         for section in (*document["member"], *document.get("chunkd", ())):
             section["directory"] = self._placement.directories.get(section["name"], section["directory"])
-            section["listen"] = _SHARED_SOCKETS.sub(f"unix:{RUN_NAME}/", section["listen"])  # a copy would share them
+            section["listen"] = _SHARED_SOCKETS.sub(
+                f"unix:{RUN_NAME}/", section["listen"]
+            )  # a copy of the folder would use the same sockets
 
     def _relocated(self) -> Config:
         self._relocate(document := msgspec.to_builtins(self._config))
@@ -413,9 +424,9 @@ class FolderSet(ExitStack):
             best = min(self.own, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None)
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
-            ours = [one for one in self.folders if one.look.cluster_id in ("", self._config.cluster_id)]
+            ours = [one for one in self.folders if one.scan.cluster_id in ("", self._config.cluster_id)]
             paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
-            set_keys(self.base, {*(one.look.identity for one in ours), *map(path_key, paths)} - {""})
+            set_keys(self.base, {*(one.scan.identity for one in ours), *map(path_key, paths)} - {""})
 
     def _read(self, read: Callable[[Folder], None], seconds: float) -> None:
         for access in [one.reading.start(partial(read, one)) for one in self.folders]:
@@ -444,7 +455,7 @@ def _time_of(copy: Copy) -> str:
 
 
 def _raise_refusals(errors: Iterable[Exception | None]) -> None:
-    """The failure of a drive is no reason not to start. All other errors are."""
+    """Raise the first error that is no OSError. A failed drive must not prevent the start."""
     for error in errors:
         if error is not None and not isinstance(error, OSError):
             raise error

@@ -1,13 +1,13 @@
-"""Tells a folder that is merely behind from one of a **fork**: a copy of the server that has run on its own.
+"""Tells a folder that is merely behind from the folder of a **fork**: a copy of the server that has run on its own.
 
 * Each start, each clean stop and each change of the small files makes a new generation of `cluster.copy`. A copy lists
-  the generations before it.
+  the generations before it. A folder **knows** the generations that its copy lists.
 * A generation is **settled** once the folders of a majority of the members have stored it. A server needs such a
   majority to run, so every later copy of the same history knows that generation.
-* So two folders are of different histories if neither knows the settled generation of the other. A folder also
-  contradicts another if it should have stored that folder's settled generation, and does not know it.
-* The majority of the folders decides between two histories. If as many folders contradict the newest copy as agree
-  with it, and they have settled nothing else, they count as set back, and the newest copy wins.
+* So two folders have different histories if neither knows the settled generation of the other. A folder also
+  contradicts a copy if that copy names it as a witness of the settled generation, and the folder does not know it.
+* The majority of the folders decides between two histories. In a tie, the folders that contradict the newest copy count
+  as restored from an old image if they have settled no generation of their own. The newest copy then wins.
 """
 
 import secrets
@@ -16,29 +16,31 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from api.host.folders.folder import Look
+from api.host.folders.folder import FolderScan
 from api.host.folders.own_files import Copy
 
 HISTORY_MAX = 1000
-"""Generations that a copy lists. An older one counts as known (chosen: 9 kB, and years of weekly restarts)."""
+"""The most generations that a copy lists. All older ones count as known (chosen: 9 kB, and years of weekly
+restarts)."""
 
 
 def successor(copy: Copy) -> Copy:
-    """The same content as the next generation. A random part tells two forks apart even if their clocks are behind."""
+    """The same content under the next generation number. The number has a random part, so that two forks get different
+    numbers even if their clocks are behind."""
     generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
     history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
     return replace(copy, generation=generation, history=history, settled=_settled(copy))
 
 
 def knows(own: Copy, other: Copy) -> bool:
-    """Whether the history of `own` has all that `other` has settled."""
+    """Whether `own` knows the generation that `other` has settled."""
     listed = (*own.history, own.generation)
     return _settled(other) in listed or _settled(other) < listed[0]
 
 
-def choose(looks: Sequence[Look]) -> Copy | None:
+def choose(scans: Sequence[FolderScan]) -> Copy | None:
     """The newest copy that most folders agree with. None if as many folders are of another history."""
-    copies = [(look.copy or Copy(files=look.files), look.nodes) for look in looks]
+    copies = [(scan.copy or Copy(files=scan.files), scan.nodes) for scan in scans]
     for own, _ in sorted(copies, key=lambda pair: (_settled(pair[0]), pair[0].generation), reverse=True):
         others = [(copy, nodes) for copy, nodes in copies if copy.generation and not knows(copy, own)]
         forks = sum(not knows(own, copy) for copy, _ in others)
@@ -52,5 +54,5 @@ def choose(looks: Sequence[Look]) -> Copy | None:
 
 
 def _settled(copy: Copy) -> int:
-    """Earlier releases list no history, and settle nothing."""
+    """The settled generation. A copy of an earlier release has no history, so its own generation counts as settled."""
     return copy.settled if copy.history else copy.generation

@@ -1,8 +1,8 @@
-"""Looks after the folders of a running host, and fills a server's replaced drive.
+"""Watches the folders of a running host, and fills a server's replaced drive with new nodes.
 
-* A node that has given up on a working drive is started once more. If it gives up again, it is replaced by the
-  operator's own commands, with all their checks. They refuse to drop a last replica or the quorum.
-* A server that cannot serve without an operator ends. Under `trilith up`, the health checks fail instead.
+* If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
+  replaces it. That task has all checks of the operator's commands, so it never drops a last replica or the quorum.
+* A server that cannot serve without an operator exits. Under `trilith up`, the health checks fail instead.
 """
 
 import math
@@ -28,22 +28,22 @@ from cluster.local.hosts import is_open_to_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, Child, Supervisor
 from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, is_work_folder
 
-LOOK_S = 10.0
-"""Interval in which the folders are looked at while all is well (chosen)."""
+SCAN_S = 10.0
+"""The interval between two scans of the folders while all is well (chosen)."""
 
 TROUBLE_S = 2.0
 
 EXITS_MAX = 10
-"""A process that exits so often without becoming ready will not serve. With its backoff that takes about a minute."""
+"""A process counts as lost after this many exits without becoming ready. With its backoff, that takes a minute."""
 
 RETRY = Backoff(2.0, 600.0)
 
 REPLACED_S = 3600.0
-"""A drive that damages a second successor within this time gets no third one yet (chosen)."""
+"""A node is replaced at most twice within this time, because its drive may damage each successor (chosen)."""
 
 
-class Care:
-    """The care of the folders during one run of the processes. `config` has the nodes of all hosts."""
+class FolderMonitor:
+    """Watches the folders during one run of the roles. `config` has the nodes of all hosts."""
 
     def __init__(self, folders: FolderSet, supervisor: Supervisor, config: Config) -> None:
         self._folders = folders
@@ -60,7 +60,8 @@ class Care:
         self._is_busy = False
 
     async def run(self) -> None:
-        """Returns if the host must start again from a work folder. Raises Unavailable (CannotServe)."""
+        """Watch until the host must restart from a work folder. Raises Unavailable (CannotServe) if a server has lost
+        too many nodes to serve."""
         supervisor, folders, stamp = self._supervisor, self._folders, self._stamp()
         self._follow_drives()
         async with trio.open_nursery() as nursery:
@@ -92,7 +93,7 @@ class Care:
     def _pause_s(self) -> float:
         if not self._folders.keeps_copies and not is_work_folder(self._folders.base):
             return math.inf
-        return TROUBLE_S if self._supervisor.failed or self._has_problems or self._suspects() else LOOK_S
+        return TROUBLE_S if self._supervisor.failed or self._has_problems or self._suspects() else SCAN_S
 
     def _stamp(self) -> object:
         return [file_version(self._folders.base / name) for name in (".", FILE_NAME, "tls")]
@@ -113,7 +114,8 @@ class Care:
                 file.write("" if file.read() else cause or STORED)
 
     def _must_move(self) -> bool:
-        """A process cannot start again if the drive with its socket has become full or read-only."""
+        """Whether the host needs a work folder: a process cannot restart if the drive with its socket is full or
+        read-only."""
         folders = self._folders
         if not folders.is_server or is_work_folder(folders.base) or not folders.own or folders.own[0].hangs:
             return False
@@ -125,7 +127,7 @@ class Care:
             if (folder := self._folders.folder_of(child.name)) is None:
                 continue
             child.is_replaceable = len(self._folders.folders) > 1 and folder in self._folders.own and not folder.problem
-            drive = folder.look.identity, folder.problem, child.name in folder.look.nodes
+            drive = folder.scan.identity, folder.problem, child.name in folder.scan.nodes
             if self._drives.get(child.name, drive) != drive:
                 self._retried.discard(child.name)
                 self._due.pop(child.name, None)
@@ -139,7 +141,8 @@ class Care:
                 child.wanted.set()
 
     def _fatal_cause(self) -> str:
-        """Why this host cannot serve without an operator; empty if it can, or if other hosts may."""
+        """Why this host cannot serve without an operator. It is empty if the host can serve, or if the nodes of other
+        hosts may stand in."""
         for kind in (ApiConfig,) if is_open_to_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig):
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
             lost = [child for child in children if _has_given_up(child) or child.failed_starts >= EXITS_MAX]
@@ -167,7 +170,8 @@ class Care:
     # ---- replacements
 
     def _covered(self, finding: Finding) -> list[str]:
-        """The nodes of the folder that a finding reports as missing or being filled. They need no command."""
+        """The nodes that a finding explains, because their folder is missing or is being filled. The status suggests no
+        command for these nodes."""
         folders, folder_of = self._folders, self._folders.folder_of
         found = [
             folder_of(name) for name, one in self._replacing.items() if one is finding and not self._failures[name]
@@ -201,7 +205,7 @@ class Care:
                     self._due[child.name] = trio.current_time() + REPLACED_S
                 elif _has_given_up(child) or self._is_unfinished(child, node):
                     await self._replace(child)
-                    break  # the status is out of date
+                    break  # the replacement has made the status out of date
                 elif node["up"]:
                     self._examined[child.name] = child.process
                     if self._replacing.pop(child.name, None):
@@ -209,9 +213,10 @@ class Care:
         self._is_busy = False
 
     def _is_unfinished(self, child: Child, node: dict[str, Any]) -> bool:
-        """Whether a replacement was interrupted, or a replaced disk is back."""
+        """Whether a node needs a replacement although it runs: its last one was interrupted, or its old drive is
+        mounted again."""
         folder = self._folders.folder_of(child.name)
-        return node.get("state") == "new_disk" or bool(folder and child.name in folder.look.replacing)
+        return node.get("state") == "new_disk" or bool(folder and child.name in folder.scan.replacing)
 
     async def _replace(self, child: Child) -> None:
         name, folder = child.name, self._folders.folder_of(child.name)

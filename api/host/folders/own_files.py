@@ -1,7 +1,8 @@
-"""The small files of a server, which nothing can derive: its configuration and its keys. All functions block.
+"""Reads and writes the small files of a host (`cluster.host_files`), and recognizes damage in them. All functions
+block.
 
-Each folder has them twice: as plain files, which people and commands change, and together with a checksum in
-`cluster.copy`, which is written last. So a plain file that differs from the copy was either changed or damaged.
+Each folder of a server has them twice: as plain files, which people and commands change, and together with a checksum
+in `cluster.copy`, which is written last. So a plain file that differs from the copy was either changed or damaged.
 """
 
 import os
@@ -14,7 +15,7 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.host.folders.places import Place
+from api.host.folders.places import NodePlace
 from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused
@@ -38,12 +39,12 @@ _CHECKSUM_BYTES = 32
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """The content of `cluster.copy`. `places` is keyed by node. The `generation` is higher than those in its `history`.
-    The folders of the nodes `witnesses` have stored the generation `settled` (`api.host.folders.forks`)."""
+    """The content of `cluster.copy`. `places` says where each node was last. `history` lists the earlier generations.
+    `witnesses` names the nodes whose folders have stored the generation `settled` (see `forks`)."""
 
     generation: int = 0
     files: Files = {}
-    places: dict[str, Place] = {}
+    places: dict[str, NodePlace] = {}
     history: tuple[int, ...] = ()
     settled: int = 0
     witnesses: tuple[str, ...] = ()
@@ -86,7 +87,7 @@ def _read(folder: Path, names: set[str]) -> Files:
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
             continue
         except PermissionError:
-            if _is_needed(name):  # a token may belong to its scraper
+            if _is_needed(name):  # the file with the token for metrics may belong to the scraper
                 raise
         except OSError:
             files[name] = b""
@@ -142,8 +143,9 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
 
 
 def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
-    """Whether a missing file was deleted on purpose: for a key that has moved off the drives, or for a certificate of
-    another authority. `files` has the files of its folder, and `written` names the changed ones."""
+    """Whether a missing file was deleted on purpose. That holds for a key that the configuration has moved off the
+    drives, and for the cluster's own authority after the operator has installed another certificate. `files` has the
+    files of its folder, and `written` names the changed ones."""
     if name in (f"tls/{AUTHORITY}", f"tls/{AUTHORITY_KEY}"):
         return f"tls/{CERTIFICATE}" in written
     if name not in (*KEYS, "recipient.secret") or (config := config_in(files)) is None:
@@ -178,7 +180,8 @@ def _is_key(name: str, content: bytes) -> bool:
 
 
 def _without_settings(config: Config) -> Config:
-    """Leaves out the values in which a person may change one digit."""
+    """The configuration without its settings. A person may change one digit of a setting, which looks like a flipped
+    bit."""
     apis = tuple(replace(one, object_listen="", operator_listen="") for one in config.api)
     disks = tuple(replace(one, weight=0) for one in config.chunkd)
     blank = Config(format=0, cluster_id="")

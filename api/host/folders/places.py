@@ -1,10 +1,11 @@
 """Decides in which of the given folders each member and each disk of a server is. Pure.
 
-* A node is where its data is, whatever the paths and the order of the folders.
-* A node whose data is nowhere goes with the other nodes of its former folder. Without those it gets its former folder,
-  or else a spare one. If there is none, the node is missing: its former path may belong to the original of a copy.
-* A folder that `trilith disk add` has taken need not be given, until the given folders have moved.
-* An empty folder is a new drive only if it is mounted like the former one. An empty mount point is not.
+* A node is in the folder that has its data, whatever the paths and the order of the folders.
+* If no folder has a node's data, the node goes to the folder that has its former neighbours. If there is no such
+  folder, it gets its former folder, or else a spare one. Otherwise the node is missing. Its former path is not used
+  then, because the folders may be copies, and that path would lead to the original.
+* A folder that `trilith disk add` has taken need not be given, unless the given folders have moved.
+* An empty folder is a new drive only if it is mounted like the former one. A mount point without its drive is not.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,7 +29,7 @@ class Mount(msgspec.Struct, frozen=True):
         return self.depth <= former.depth and self.is_point >= former.is_point
 
 
-class Place(msgspec.Struct, frozen=True):
+class NodePlace(msgspec.Struct, frozen=True):
     """A node's data was last at the path `inner` in the given `folder`."""
 
     folder: str
@@ -37,8 +38,8 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Contents(NamedTuple):
-    """A given folder. `nodes` has the inner path of each node in it. It has no `mount` if it cannot be read. It
-    `is_empty` if it has no files of other programs. No node may use it while it `is_closed`."""
+    """What a given folder has. `nodes` has each node's path in the folder. `mount` is None if the folder cannot be
+    read. `is_empty` means that it has no files of other programs, and `is_closed` that no node may use it."""
 
     nodes: Mapping[str, str] = {}
     mount: Mount | None = None
@@ -47,28 +48,28 @@ class Contents(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """`directories` has the configured folders that must change. The server may write to the `own` folders. No node
-    belongs into the `spare` ones."""
+    """`directories` has the new value for each node whose `directory` in the configuration must change. The server may
+    write to the `own` folders. The `spare` folders have no node."""
 
-    places: dict[str, Place]
+    places: dict[str, NodePlace]
     directories: dict[str, str]
     own: set[str]
     spare: list[str]
 
 
-def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping[str, Contents]) -> Placement:
-    """`recorded` has the places of the last call."""
+def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]) -> Placement:
+    """Find the place of each node in the `given` folders. `recorded` has the places of the last call."""
     former = _former_places(nodes, recorded, given)
-    places: dict[str, Place] = {}
+    places: dict[str, NodePlace] = {}
     for name in (node.name for node in nodes):
         holders = [folder for folder in given if name in given[folder].nodes]
         if holders:
             folder = former[name].folder if name in former and former[name].folder in holders else holders[0]
-            places[name] = Place(folder, given[folder].nodes[name], given[folder].mount)
+            places[name] = NodePlace(folder, given[folder].nodes[name], given[folder].mount)
     successors = {former[name].folder: one.folder for name, one in places.items() if name in former}
     if any(old != new for old, new in successors.items()):
         outside = (node for node in nodes if node.name not in former and Path(node.directory).is_absolute())
-        former |= {node.name: Place(node.directory, ".") for node in outside}
+        former |= {node.name: NodePlace(node.directory, ".") for node in outside}
     own, peers = {one.folder for one in places.values()}, [one.mount for one in places.values()]
     lost = {name: one for name, one in former.items() if name not in places}
     blank = [folder for folder in given if not given[folder].nodes]
@@ -77,8 +78,8 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping
     for name, old in lost.items():
         if old.folder not in successors and (free := [one for one in spare if one in blank and given[one].is_empty]):
             spare.remove(successors.setdefault(old.folder, free[0]))
-        inner = name if old.inner == "." else old.inner  # a new disk needs an empty folder, and "." has the keys
-        places[name] = Place(folder := successors.get(old.folder, old.folder), inner, old.mount)
+        inner = name if old.inner == "." else old.inner  # a new disk needs an empty folder, so it gets a subfolder
+        places[name] = NodePlace(folder := successors.get(old.folder, old.folder), inner, old.mount)
         if old.folder in successors and (mount := given[folder].mount) is not None:
             models = [old.mount] if old.mount else peers
             if all(one is None or mount.is_like(one) for one in models):
@@ -96,8 +97,8 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping
 
 
 def _former_places(
-    nodes: Sequence[Server], recorded: Mapping[str, Place], given: Mapping[str, Contents]
-) -> dict[str, Place]:
+    nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]
+) -> dict[str, NodePlace]:
     """The places of the nodes that were in given folders. The configuration wins where it differs from the record."""
     disks = {node.name: Path(node.directory) for node in nodes if isinstance(node, ChunkdConfig)}
     folders = [*given, *(str(one.parent) for name, one in disks.items() if one.is_absolute() and one.name == name)]
@@ -107,5 +108,5 @@ def _former_places(
         if old and (node.directory == f"{MISSING}/{node.name}" or old.folder / path == Path(old.folder, old.inner)):
             found[node.name] = old
         elif folder := next(filter(path.is_relative_to, folders), None):
-            found[node.name] = Place(folder, str(path.relative_to(folder)))
+            found[node.name] = NodePlace(folder, str(path.relative_to(folder)))
     return found

@@ -21,7 +21,8 @@ _ABANDONED_S = 600.0
 @contextmanager
 def work_folder(identities: Collection[str]) -> Iterator[Path]:
     """A locked work folder for the folders with these identities. A killed supervisor's folder is used again,
-    because its pid files name the processes that may be left. Raises Refused (AlreadyRunning, NoWorkFolder)."""
+    because its pid files name the processes that may be left. Raises Refused: AlreadyRunning if a supervisor uses it,
+    and NoWorkFolder if no temporary folder has room."""
     root = _root()
     left = next((link.resolve() for link in map(root.joinpath, identities) if link.exists()), None)
     for other in root.iterdir():  # killed supervisors have left their keys there
@@ -39,7 +40,7 @@ def work_folder(identities: Collection[str]) -> Iterator[Path]:
 
 
 def set_keys(work: Path, keys: Collection[str]) -> None:
-    """Let these keys lead to the work folder, and no others."""
+    """Make a link to the work folder for each key, and remove all its other links."""
     for link in work.parent.iterdir():
         with suppress(OSError):
             if link.name not in keys and link.readlink() == work:
@@ -50,7 +51,7 @@ def set_keys(work: Path, keys: Collection[str]) -> None:
 
 
 def set_link(link: Path, target: Path) -> None:
-    """Create or change a link atomically, without a look at its target."""
+    """Create or change a link atomically, without accessing its target, whose drive may hang."""
     if not link.is_symlink() or link.readlink() != target:
         (new := link.with_suffix(".new")).unlink(missing_ok=True)
         new.symlink_to(target)

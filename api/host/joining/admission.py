@@ -57,7 +57,8 @@ async def read_known_hosts(config: Config, meta: MetaClient, nodes: Nodes) -> tu
 
 
 async def _try_to_follow(folder: Path) -> bool:
-    """Whether this host's files match the members, which may have moved away while the host was down or inviting."""
+    """Update this host's files to the present members, and return whether that worked. Members may have moved while
+    this host was down or was inviting."""
     config = live_config(folder)
     async with action.connected(config) as (meta, _):
         with suppress(TrilithError), only_invitation(config):  # no quorum yet, or a command is inviting

@@ -1,6 +1,7 @@
 """Gives a cluster of `trilith server` three copies when it grows to three hosts.
 
-The number of folders has decided the copies of such a cluster. In any other cluster the operator has, so they stay.
+A server keeps as many copies as it has folders, so nobody has chosen a low number. In any other cluster the operator
+has chosen the number of copies, so it stays.
 """
 
 from api.admin.action import Admin
@@ -20,7 +21,7 @@ BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --c
 
 
 def gains_copies(config: Config) -> bool:
-    """Whether the cluster gets more copies with its third host."""
+    """Whether the cluster gets more copies with its third host. Only the host of the server knows that."""
     return config.is_server and config.copies < COPIES
 
 

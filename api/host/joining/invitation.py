@@ -73,7 +73,7 @@ _CONNECTIONS_PER_API = 8
 _ZONE = re.compile(r"[!-~]{1,64}")
 
 
-class Place(msgspec.Struct, frozen=True):
+class HostAssignment(msgspec.Struct, frozen=True):
     """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes.
     `returning` has the former names of the disks that it brings back."""
 
@@ -118,7 +118,7 @@ class Invitation:
         self._force = force
         self._members = members
         self._report = report
-        self._places: dict[str, Place] = {}
+        self._places: dict[str, HostAssignment] = {}
         self._joined: set[str] = set()
         self._lock = trio.Lock()
         self.complete = trio.Event()
@@ -175,7 +175,7 @@ class Invitation:
             )
         if place is None:
             returning = self._returning(join, info)
-            if (lost := self.lost) is not None:  # before the new host is registered, which may have the same address
+            if (lost := self.lost) is not None:  # withdraw it first, because the new host may have the same address
                 await self._require_disks(lost, join, info)
                 await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
             place = self._choose(join, members, [disk.node for disk in info.disks], returning)
@@ -210,7 +210,7 @@ class Invitation:
 
     def _choose(
         self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str], returning: dict[int, str]
-    ) -> Place:
+    ) -> HostAssignment:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
         taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
         taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
@@ -219,7 +219,7 @@ class Invitation:
         kept = {} if self.lost else returning  # the names of a lost host are locked out
         names = tuple(kept.get(position) or next(free) for position in range(join.disks))
         place = partial(
-            Place, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
+            HostAssignment, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
         )
         if self.lost is not None and self.lost.members:
             return place(self.lost.members)
@@ -234,7 +234,8 @@ class Invitation:
         return place(())
 
     def _further_apis(self, join: Join, number: int) -> tuple[str, ...]:
-        """The host's API processes after its first, as far as each chunk daemon has connections for them."""
+        """Names for the host's API processes after its first. It gets only as many as the chunk daemons have
+        connections for."""
         present = sum(entry.key.role == "api" for entry in own_gate(self._config).current().active)
         room = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - present)
         if room < join.apis:
@@ -242,7 +243,7 @@ class Invitation:
             self._report(f"{join.address} gets {room} of {join.apis} API processes; for more, {remedy}")
         return tuple(islice(further_names(names_of(number)[1]), min(room, join.apis) - 1))
 
-    def _make_grant(self, join: Join, place: Place, members: Collection[MemberPlace]) -> Grant:
+    def _make_grant(self, join: Join, place: HostAssignment, members: Collection[MemberPlace]) -> Grant:
         """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
         config = self._config
         folder = config.path(config.identity.tls)

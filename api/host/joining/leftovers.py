@@ -37,7 +37,7 @@ async def remove_leftovers(config: Config, members: Iterable[MemberPlace]) -> li
 
 
 def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tuple[str, Path]]:
-    """A folder is useless once its incarnation is retired and the successor votes."""
+    """The name and the folder of each member whose incarnation here is retired, and whose successor votes elsewhere."""
     here, folders = own_host(config), {node.name: config.path(node.directory) for node in config.member}
     for member in members:
         folder = folders.get(member.name)
@@ -46,7 +46,8 @@ def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tupl
 
 
 def _delete(config: Config, name: str, folder: Path) -> None:
-    """The operator may have put other things into the folder, even a disk, so only the member's own files go."""
+    """The operator may have put other things into the folder, even a disk, so this deletes only the member's own
+    files."""
     (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
     for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE, stamp.FILE, newer_state.FILE):
         (folder / file).unlink(missing_ok=True)

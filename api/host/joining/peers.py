@@ -3,7 +3,8 @@
 Rules:
 * A host that is not part of a cluster is a newcomer, and says so at the invitation port. A host of a cluster opens that
   port only to invite newcomers.
-* Silence proves nothing. A cluster is created only if all hosts have said that they are empty, and list the same hosts.
+* A silent host may have a cluster. A cluster is created only if all hosts have said that they are empty, and list the
+  same hosts.
 * All hosts choose the same founder from these answers, also if their lists differ in order.
 """
 
@@ -45,7 +46,6 @@ class Peers:
     secret_file: Path
 
     def names(self) -> list[str]:
-        """The names of all hosts."""
         return read_hosts(self.hosts)
 
     def token(self, name: str) -> Token:

@@ -1,6 +1,6 @@
 """The first step of `trilith join` on a host that has disks or files of a cluster.
 
-They may be those of the cluster from which the inviting one was recovered. Or they are the disks of a host of the
+These may belong to the cluster from which the inviting cluster was recovered. Or they are the disks of a host of the
 inviting cluster that has lost its folder.
 """
 
@@ -24,8 +24,12 @@ from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 
 
 def check_returning(token: Token, folder: Path, disks: list[str], *, discard_newer: bool) -> Remains | None:
-    """What this host brings back, if anything. Changes nothing. Raises Refused (ClusterExists, DiskNotEmpty,
-    HasQuorum, NewerState), and the errors of the invitation."""
+    """The old files and disks that this host brings back, if any. Changes nothing.
+
+    Raises Refused if they belong to another cluster (ClusterExists, DiskNotEmpty), if their cluster still works
+    (HasQuorum), or if they have changes that the recovery lacks (NewerState). Raises Unavailable if the invitation does
+    not respond.
+    """
     has_cluster, found = (folder / FILE_NAME).exists(), find_disks(folder, map(Path, disks))
     if not has_cluster and not found.disks:
         return None

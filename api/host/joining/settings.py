@@ -19,7 +19,7 @@ _HTTPS_KEYS = ("public_url", "public_listen", "public_operator")
 
 
 def apply_settings(folder: Path, file: Path) -> None:
-    """Writes only what changes, so that a host starts on a full or read-only drive.
+    """Apply the file. If nothing changes, nothing is written, so the host also starts on a full or read-only drive.
 
     Raises Refused (BadConfig) and changes nothing if the file is not valid. Raises Unavailable (ConfigInUse,
     NotStored).

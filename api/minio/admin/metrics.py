@@ -61,7 +61,7 @@ class Reading:
 
 
 def shows_buckets(path: str) -> bool:
-    """Whether a path has series of single buckets. Raises as `render`."""
+    """Whether a path has series of single buckets. Raises Refused (NoSuchKey) for an unknown path."""
     return path != _V1 and _buckets in _groups_at(path)
 
 

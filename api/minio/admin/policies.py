@@ -116,7 +116,7 @@ async def _all(admin: AdminRequest) -> list[ManagedPolicy]:
 
 
 async def _named(admin: AdminRequest, name: str) -> ManagedPolicy:
-    """The policy that a name means. Raises as `AdminRequest.existing`."""
+    """The policy that a name means. Raises Refused (NoSuchPolicy, or else AccessDenied) if there is none."""
     is_replaced = name in OF_MINIO and await admin.find("policy", name)
     policy = (None if is_replaced else aws_policy(name)) or (await admin.existing("policy", name)).policy
     assert policy is not None, "a query for a policy returns one"

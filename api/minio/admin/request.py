@@ -137,7 +137,8 @@ class AdminRequest:
         return found
 
     async def existing(self, kind: EntityKind, name: str) -> EntityFound:
-        """An entity that the next action decides about. If it is missing, raises as `get`."""
+        """An entity that the next action decides about. If it is missing, a caller who may read it gets Refused with
+        NoSuchUser, NoSuchGroup or NoSuchPolicy, and any other caller gets AccessDenied."""
         return await self.find(kind, name) or await self.get(kind, name)
 
     async def entities(self, kind: EntityKind) -> list[User | Group | ManagedPolicy]:

@@ -120,7 +120,8 @@ def variable_of(name: str, key: str) -> str:
 
 
 def variables_of(name: str, pairs: Mapping[str, str]) -> dict[str, str]:
-    """The variables that setting these keys gives. As in MinIO, that enables the section. Raises as `variable_of`."""
+    """The variables that setting these keys gives. As in MinIO, that enables the section. Raises Refused (BadConfig)
+    for an unknown key."""
     enabled = {"enable": pairs.get("enable") or "on"} if "enable" in keys_of(name) else {}
     return {variable_of(name, key): value for key, value in {**pairs, **enabled}.items()}
 

@@ -31,7 +31,7 @@ class _Fields:
 
 def given_targets(variables: Variables) -> dict[str, Target]:
     """The enabled targets, by the names under which MinIO's ARNs find them: `ID`, or `ID-KIND` if several kinds have
-    that id. Raises as `Variables`."""
+    that id. Raises Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read."""
     found = [
         (ending.removeprefix("_") or kind.lower(), kind.lower(), read(fields) | {"format": "minio"})
         for kind, read in _KINDS.items()

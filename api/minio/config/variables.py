@@ -105,7 +105,8 @@ def parse_switch(text: str) -> bool | None:
 
 
 def docker_secret(name: str) -> str:
-    """The value of a secret of Docker, or the empty string if there is none. Raises as `Variables`."""
+    """The value of a secret of Docker, or the empty string if there is none. Raises OSError if its file cannot be
+    read."""
     if not os.path.exists(file := _SECRETS / name):
         return ""
     if not (value := read_secret(file)):

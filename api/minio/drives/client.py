@@ -13,7 +13,7 @@ from api.client.s3_writes import tagging_document
 from api.http.conditions import http_date
 from api.importing.direct import BY_SHARDS, VERIFIED, Answer, DirectClient, refused_answer
 from api.importing.listing import Plain, Version
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from api.importing.source_settings import SETTINGS
 from api.minio.drives.files import Drive
 from api.minio.drives.frames import Cursor
@@ -30,9 +30,9 @@ _UNVERSIONED = {"versioning": b"<VersioningConfiguration/>"}
 _TIME_OF_RULES = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
 
 
-def source_of(volume: Volume, listings: Listings | None = None) -> Source:
+def source_of(volume: Volume, listings: Listings | None = None) -> SourceStore:
     """A volume as the source of an import. Its name does not depend on where the drives are mounted."""
-    return Source(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings))
+    return SourceStore(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings))
 
 
 class DriveClient(DirectClient):
@@ -47,7 +47,6 @@ class DriveClient(DirectClient):
         self._settings = lru_cache(maxsize=1)(self._read_settings)
 
     def buckets(self) -> Iterator[str]:
-        """The names of all buckets."""
         return iter(self._volume.buckets())
 
     def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
@@ -140,7 +139,8 @@ class _Reading:
 
     @property
     def _may_be_opaque(self) -> bool:
-        """`minio --no-compat` writes random ETags that look like the ETags of uploads. Then the hashes decide."""
+        """Whether the ETag may be no MD5. `minio --no-compat` writes random ETags that look like those of uploads, and
+        only the hashes of the shards can verify such a version."""
         return self.object.stored.coding is not None and ("-" in self._etag or not self.object.has_md5)
 
     def answer(self, query: Mapping[str, str], asked: Mapping[str, str]) -> Answer:

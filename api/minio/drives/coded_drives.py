@@ -15,16 +15,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from api.minio.drives import xl_meta
-from api.minio.drives.files import (
-    ABSENT,
-    SYSTEM,
-    Drive,
-    distinct,
-    invalid_key,
-    printable,
-    reason_for,
-    walk,
-)
+from api.minio.drives.files import ABSENT, SYSTEM, Drive, distinct, invalid_key, printable, reason_for, walk
 from api.minio.drives.layout import Layout
 from api.minio.drives.stored import Shard, StoredKey, StoredVersion, damaged_key
 from cluster.errors import Corrupt
@@ -77,8 +68,8 @@ def _merged(name: str, of_sets: list[StoredKey]) -> StoredKey:
     versions: dict[tuple[str, str], StoredVersion] = {}
     for version in sorted((each for key in of_sets for each in key.versions), key=lambda each: -each.modified_ns):
         versions.setdefault((version.id, version.damage), version)
-    doubted = {version_id for version_id, damage in versions if damage}
-    kept = [each for each in versions.values() if each.damage or not (each.id in doubted or _is_deleted(each))]
+    damaged_ids = {version_id for version_id, damage in versions if damage}
+    kept = [each for each in versions.values() if each.damage or not (each.id in damaged_ids or _is_deleted(each))]
     return StoredKey(name, kept, max((key.ignored for key in of_sets), default=""))
 
 
@@ -158,7 +149,8 @@ class _Set:
 
 
 def _content(version: StoredVersion) -> object:
-    """What stays equal on a drive that has only missed a change of tags or locks."""
+    """The fields that identify the content. They stay equal on a drive that has only missed a change of tags or
+    locks."""
     return version.modified_ns, version.data_folder, version.parts, version.coding
 
 

@@ -58,7 +58,6 @@ class Layout:
 
     @property
     def missing(self) -> int:
-        """The number of missing drives."""
         return sum(one.count(None) for one in self.sets)
 
 

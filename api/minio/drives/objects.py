@@ -6,15 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from urllib.parse import parse_qsl
 
-from api.minio.drives.encryption import (
-    PACKAGE_BYTES,
-    PACKAGE_OVERHEAD,
-    SSE,
-    MasterKey,
-    decrypt,
-    derive,
-    unseal,
-)
+from api.minio.drives.encryption import PACKAGE_BYTES, PACKAGE_OVERHEAD, SSE, MasterKey, decrypt, derive, unseal
 from api.minio.drives.frames import Cursor, frames
 from api.minio.drives.shards import Check, stored_bytes
 from api.minio.drives.stored import Part, StoredVersion
@@ -94,7 +86,6 @@ class Object:
 
     @property
     def tags(self) -> dict[str, str]:
-        """The tags."""
         if not (text := self.stored.metadata.get("x-amz-tagging")):
             return {}
         return dict(parse_qsl(text.encode("latin-1").decode(errors="replace"), keep_blank_values=True))
@@ -115,12 +106,12 @@ class Object:
         return headers
 
     def content(self, check: Check = Check.NONE) -> Iterator[bytes]:
-        """All parts. Raises as `part`."""
+        """The content of all parts. Raises Corrupt (Unreadable) if a part is damaged."""
         for index in range(len(self.part_sizes)):
             yield from self.part(index, check)
 
     def md5(self) -> str:
-        """Read the content, and return its MD5. Raises as `part`."""
+        """Read the content, and return its MD5. Raises Corrupt (Unreadable) if a part is damaged."""
         found = hashlib.md5(usedforsecurity=False)
         for piece in self.content():
             found.update(piece)
@@ -184,8 +175,8 @@ class Object:
         return etag
 
     def _checksum(self) -> dict[str, str]:
-        """The headers of the checksum that the client has sent. A copy keeps the checksum as its source has sealed
-        it, or has not. MinIO then shows no checksum."""
+        """The headers of the checksum that the client has sent. MinIO's CopyObject keeps the stored checksum although
+        the encryption changes. Such a checksum cannot be read, and MinIO shows none either."""
         raw = self.stored.internal.get("crc", b"")
         try:
             kind, rest = _varint(unseal(self._key, b"object-checksum", raw) if raw and self.is_encrypted else raw)
@@ -217,7 +208,8 @@ def unsupported(internal: dict[str, bytes]) -> str | None:
 
 
 def _decompressed(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Padding and an index come only at the end. Before content, such a frame is a block whose kind is damaged."""
+    """Decompress a stream. Frames with padding or an index come only at its end. So if content follows such a frame,
+    that frame is a block whose kind is damaged."""
     has_ended = False
     for frame in frames(pieces, lambda head: 4 + int.from_bytes(head[1:], "little")):
         if has_ended and frame[0] < 0x80:

@@ -9,25 +9,8 @@ from typing import Annotated
 
 import msgspec
 
-from api.minio.drives.files import (
-    ABSENT,
-    SYSTEM,
-    Drive,
-    distinct,
-    invalid_key,
-    printable,
-    reason_for,
-    walk,
-)
-from api.minio.drives.stored import (
-    PARTS_MAX,
-    Part,
-    Shard,
-    StoredKey,
-    StoredVersion,
-    damaged_key,
-    split_metadata,
-)
+from api.minio.drives.files import ABSENT, SYSTEM, Drive, distinct, invalid_key, printable, reason_for, walk
+from api.minio.drives.stored import PARTS_MAX, Part, Shard, StoredKey, StoredVersion, damaged_key, split_metadata
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 

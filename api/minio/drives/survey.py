@@ -117,7 +117,8 @@ def survey(
 
 
 def fingerprint(volume: Volume) -> str:
-    """The fingerprint of a whole volume. Raises as `survey`."""
+    """The fingerprint of a whole volume. Raises Refused (CannotRead) without the right to read it, and Corrupt
+    (Unreadable) if too many drives cannot be listed."""
     return survey(volume, users=False).fingerprint
 
 

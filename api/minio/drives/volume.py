@@ -1,7 +1,6 @@
 """All folders of one MinIO, with the variables that it was started with."""
 
 import hashlib
-import os
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -13,7 +12,7 @@ from api.minio.drives import system_files
 from api.minio.drives.coded_drives import CodedDrives
 from api.minio.drives.encryption import MasterKey
 from api.minio.drives.files import SYSTEM
-from api.minio.drives.layout import FORMAT_FILE, read_layout
+from api.minio.drives.layout import read_layout
 from api.minio.drives.objects import Object, unsupported
 from api.minio.drives.plain_files import PlainFiles
 from api.minio.drives.shards import Check
@@ -29,11 +28,6 @@ _BUCKET = re.compile(r"(?!minio$)[A-Za-z0-9][A-Za-z0-9._:-]{1,61}[A-Za-z0-9]")
 """The names of the folders that MinIO serves as buckets."""
 
 
-def is_minio_drive(folder: Path) -> bool:
-    """Whether MinIO has formatted a folder."""
-    return os.path.lexists(folder / FORMAT_FILE)
-
-
 class Volume:
     """MinIO's folders, in any order. Some may be missing. It keeps no file open, and is thread-safe.
 
@@ -41,7 +35,9 @@ class Volume:
     """
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str]) -> None:
-        """Raises Refused (BadConfig, and as `read_layout`), and OSError for a file that a variable names."""
+        """Raises Refused if a variable is not valid (BadConfig), or if the folders are not enough drives of one known
+        MinIO (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives). Raises OSError for a file that a variable
+        names."""
         self._given = given = Variables(variables)
         self.root_user = given.secret("ROOT_USER", "ACCESS_KEY") or docker_secret("access_key")
         self.root_password = given.secret("ROOT_PASSWORD", "SECRET_KEY") or docker_secret("secret_key")
@@ -61,7 +57,6 @@ class Volume:
         return sorted(name for name, exists in folders.items() if exists != leftovers and _BUCKET.fullmatch(name))
 
     def bucket_settings(self, bucket: str) -> system_files.BucketSettings:
-        """The settings of a bucket."""
         return system_files.bucket_settings(lambda name: self.system_file(f"buckets/{bucket}/{name}"))
 
     def object(self, bucket: str, key: str, stored: StoredVersion) -> Object | None:
@@ -108,7 +103,8 @@ class Volume:
         raise Corrupt("Unreadable", f"{SYSTEM}/{name}: {reason}")
 
     def _require_all_pools(self) -> None:
-        """A drive's `format.json` describes only the drive's own pool."""
+        """Raises Refused (TooFewDrives) if a whole pool is missing. Only `pool.bin` shows that, because a drive's
+        `format.json` describes the drive's own pool alone."""
         try:
             pools = system_files.pools(raw) if (raw := self.system_file("pool.bin")) else []
         except Corrupt as error:

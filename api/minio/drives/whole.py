@@ -28,7 +28,8 @@ class Outcome(NamedTuple):
 def import_volume(
     volume: Volume, access: Access, operator: Access, record: Path, report: Report, found: Survey | None = None
 ) -> Outcome:
-    """Import everything into a cluster that has MinIO's root key. `found` saves a walk. Raises as `import_surveyed`."""
+    """Import everything into a cluster that has MinIO's root key. `found` saves a walk. Raises Unavailable if the
+    cluster is down or full, and Refused (CannotRead) if this process may not read the files."""
     found = found or survey(volume, users=False)
     options = Options(record=record, small_jobs=JOBS_MAX)
     return import_surveyed(volume, found, access, operator, options, report, root=access.access_key)

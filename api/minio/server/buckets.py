@@ -50,7 +50,7 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
 def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
     """The statements of a bucket's policy after `mc anonymous set MODE BUCKET/PREFIX`. Pure.
 
-    Raises Refused (InvalidArgument) if a statement of another origin may leave more open than the mode says.
+    Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode says.
     """
     former = [one for each in MODES for one in _statements(bucket, prefix, each)]
     kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in former]

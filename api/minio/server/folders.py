@@ -46,14 +46,14 @@ def expand(words: Iterable[str]) -> list[Path]:
 
 
 def _resolved(name: str) -> Path:
-    """The path without links; with them if its drive hangs."""
+    """The absolute path with its links resolved. If its drive hangs, the links stay."""
     found = [Path(os.path.abspath(name))]
     Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
     return found[-1]
 
 
 def _paths(names: list[str]) -> list[str]:
-    """MinIO also takes the folders of its own host as URLs."""
+    """The paths in the names. MinIO also takes the folders of its own host as URLs."""
     if not any("://" in name for name in names):
         return names
     urls = [*filter(None, map(_URL.fullmatch, names))]
@@ -71,7 +71,8 @@ def has_data(words: Iterable[str]) -> bool:
 
 
 def cluster_folders(given: Sequence[Path]) -> list[Path]:
-    """The cluster's folder in each given folder. An empty drive beside the drives of MinIO gets an inner folder too."""
+    """The cluster's folder in each given folder. On MinIO's drives that is `.trilith`, and so it is on an empty drive
+    that is given together with them."""
     found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
     if not any(is_outer for _, is_outer in found.values()):
         return [*given]
@@ -95,7 +96,7 @@ def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
 
 
 def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
-    """The results for the folders whose drives respond."""
+    """Call `look` for all folders at once, and return the results for those whose drives respond."""
     found: dict[Path, T] = {}
 
     def note(folder: Path) -> None:

@@ -26,21 +26,8 @@ from api.minio.config.variables import Variables, docker_secret
 from api.minio.server import settings
 from api.minio.server.arguments import Arguments, ServerFile, read_server_file
 from api.minio.server.buckets import default_buckets
-from api.minio.server.folders import (
-    cluster_folders,
-    expand,
-    foreign_folders,
-    has_data,
-    needs_takeover,
-    serve_as_owner,
-)
-from api.minio.server.steps import (
-    add_named_key,
-    encrypt_buckets,
-    make_buckets,
-    refuse_taken_root_key,
-    store_targets,
-)
+from api.minio.server.folders import cluster_folders, expand, foreign_folders, has_data, needs_takeover, serve_as_owner
+from api.minio.server.steps import add_named_key, encrypt_buckets, make_buckets, refuse_taken_root_key, store_targets
 from api.terminal import say
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
@@ -230,7 +217,7 @@ def _behind_public_ports(config: Config, spec: HostSpec) -> HostSpec:
 def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
     """Create the cluster. The addresses are not stored, so `trilith up` serves it on loopback only."""
     folders = [one.path for one in found.folders]
-    if any(one.look.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
+    if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
         advice = f"Mount all drives, and give all folders. If that file is lost, run {found.recovery()}"
         raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
     if "takeover" not in fields:  # a drive of MinIO may have been too slow for the check for a takeover

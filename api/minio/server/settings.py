@@ -41,8 +41,8 @@ def given_root_key(variables: Variables) -> Credentials | None:
 
 
 def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
-    """Make this the only root key of a stopped cluster on one machine, and yield what to say. A renamed root keeps its
-    account. A password that was rotated away does not return."""
+    """Make this the only root key of a stopped cluster on one machine, and yield what to say. If the name changes, root
+    keeps its account. A password that `trilith key rotate-root` has replaced is not used again."""
     present = read_credentials(file := config.path(config.identity.credentials))
     if has_placeholder(secret := key.secret_key):
         yield "warning: the root password looks like a variable that nothing has replaced, so it is easy to guess"
@@ -62,13 +62,15 @@ def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
 
 
 def first_limits(folders: int) -> Limits:
-    """A single folder is often a small tmpfs, or on the well-filled drive of a laptop, so its reserve is small."""
+    """The limits of a new server. A single folder gets a small reserve, because it is often a small tmpfs or on the
+    nearly full drive of a laptop."""
     return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
 
 
 def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:
     """Store the values. A setting whose variable is gone returns to its `stored` value of `mc admin config`, or to its
-    default. Raises as `change_settings`."""
+    default. Raises Refused (BadConfig) if a value is not valid, and Unavailable (ConfigInUse) while a command edits the
+    file."""
     applied = Path(config.base, APPLIED_VARIABLES_FILE)
     former = applied.read_text().split() if applied.exists() else []
     config = change_settings(config, {key: stored.get(key) for key in former} | values, write=True)
@@ -93,7 +95,8 @@ def given_authorities(folder: Path | None) -> dict[str, Any]:
 
 
 def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:
-    """Point the API processes to these files. None undoes that, and keeps a certificate of another origin."""
+    """Point the API processes to these files. None removes the paths that an earlier start has stored, and keeps a
+    certificate that the operator has set."""
 
     def change(document: Document) -> None:
         for section in document.get("api", ()):

@@ -19,7 +19,8 @@ from cluster.local.endpoints import Endpoints
 
 
 def refuse_taken_root_key(config: Config, endpoints: Endpoints) -> None:
-    """A renamed root would hide a user's access key of the same name. Raises Refused (KeyExists), TrilithError."""
+    """Raises Refused (KeyExists) if root has been renamed to the access key of a user, because root would hide that
+    key."""
     root = read_credentials(config.path(config.identity.credentials))
     after: str | None = "" if root.account else None
     with Client(local(config, endpoints.operator)) as client:
@@ -50,7 +51,8 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
 
 
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
-    """Each of the empty `folders` is then removed, so that a deleted bucket does not return at the next start."""
+    """Create the buckets in `modes`, and one for each of the empty `folders`. Those folders are then removed, so that a
+    deleted bucket does not return at the next start."""
     with Client(local(config, endpoints.object)) as client:
         for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
             if make_bucket(client, name, mode):

@@ -1,6 +1,7 @@
 """What a takeover cannot carry over, and the one variable that accepts a loss.
 
-The value names the loss that the user has seen. So a variable that stays in a compose file accepts no greater loss.
+The value of that variable is the number of losses that the user has seen. So a variable that stays in a compose file
+accepts no greater loss.
 """
 
 import os

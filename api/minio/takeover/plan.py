@@ -52,7 +52,8 @@ class Space:
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
-    """The `coding` of MinIO, narrowed to the disks, unless the user has asked for `copies`. Pure."""
+    """Use MinIO's `coding`, with fewer fragments if there are fewer disks, unless the user has asked for `copies`.
+    Pure."""
     width = min(sum(coding), disks)
     parity = min(coding[1], width // 2)
     if copies or not parity or width < 3:

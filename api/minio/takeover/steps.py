@@ -4,9 +4,10 @@
 2. Walk MinIO's folders, and print the plan. A refusal up to here has written nothing.
 3. Create the cluster with an unfinished section `takeover`, and run it on private ports.
 4. Copy. Each step can be repeated, so the next start continues after a kill.
-5. Walk again, because a running MinIO holds no lock. If nothing has changed, record the end on the drives.
+5. Check that MinIO's files have not changed, because MinIO holds no lock while it runs. Record the end on the drives.
 
-A finished takeover comes here only if MinIO may have run since. A walk then decides.
+After a finished takeover, this runs again only if MinIO may have run since. It then only compares MinIO's data with
+the copied state.
 """
 
 import math
@@ -66,7 +67,7 @@ _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 
 class _Copied(Refused):
-    """Ends the host on the private ports, as each error of a step does."""
+    """Raised when the copy is complete. Like any error of a step, it stops the host on the private ports."""
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__("TakingOver", "all is copied")
@@ -171,7 +172,8 @@ class Takeover:
             )
 
     def _copy(self, config: Config, endpoints: Endpoints) -> None:
-        """A drive or a process that fails during hours of copying must not end the start."""
+        """Copy the data, and raise `_Copied`. A failed copy is repeated, because a drive or a process may fail for a
+        moment during hours of copying."""
         for _ in range(_RETRIES):
             try:
                 raise _Copied(self._copy_once(config, endpoints))
@@ -259,7 +261,8 @@ def _say_all(*texts: str) -> str:
 
 
 def _abort_uploads(client: S3Client, bucket: str) -> None:
-    """A killed start may have begun uploads that its record lacks."""
+    """Abort all unfinished uploads in a bucket. A killed start may have begun uploads that the import's record
+    lacks."""
     while uploads := [*client.document(path_of(bucket), {"uploads": "", "encoding-type": "url"}).all("Upload")]:
         for one in uploads:
             path = path_of(bucket, unquote_plus(one.value("Key") or ""))

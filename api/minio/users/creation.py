@@ -79,7 +79,8 @@ class Creation:
         self._arns[name] = arn
 
     def _find(self, kind: str, name: str, **which: str) -> xml.Node | None:
-        """A `User`, `Group` or `Policy`. Raises Refused for another spelling: MinIO tells such names apart."""
+        """Find a `User`, `Group` or `Policy`. Raises Refused (NameTaken) if its name differs in letter case, because
+        MinIO treats such names as different."""
         with suppress_refused("NoSuchEntity"):
             found = xml.required_child(self._call(f"Get{kind}", **which), kind)
             if (stored := found.value(f"{kind}Name")) != name:
@@ -138,7 +139,8 @@ class Creation:
         self._attach_all("Group", name, self._export.group_policies.get(name, ()), members)
 
     def _stand_ins(self) -> None:
-        """Only the directory knows the members of a group, so a missing group may concern all users of LDAP."""
+        """Create the stand-ins for external users and groups. Only the directory knows the members of a group. So if a
+        stand-in is missing, all users of LDAP count as lacking its policies."""
         plan = self._plan
         for name, one in plan.stand_ins.items():
             what = f"{one.kind.lower()} {shown_in(one.path)}"
@@ -150,7 +152,8 @@ class Creation:
                 plan.withhold([name], f"has the policy {lost[0]}, which is left out")
 
     def _stand_in(self, name: str, one: StandIn, what: str) -> None:
-        """Its people need no key to sign in. So if it lacks a policy that may deny, it is disabled."""
+        """Create one stand-in with its policies. External users sign in without a key, so withholding keys would not
+        stop them. The stand-in is therefore disabled if it lacks a policy that may have a Deny."""
         kind, which = one.kind, {f"{one.kind}Name": name}
         if self._find(kind, name, **which) is None:
             self._call(f"Create{kind}", Path=one.path, **which)
@@ -211,12 +214,14 @@ def _account(access: Access) -> str:
 
 
 def _meaning(document: str) -> object:
-    """A cluster of a lower feature level has stored the translation of a policy."""
+    """A value by which policies are compared. It uses the translation of a policy, because a cluster at a lower feature
+    level has stored only that."""
     return _unordered(json.loads(parse(document, "identity").translation or document))
 
 
 def _unordered(value: object) -> object:
-    """MinIO exports the actions and resources of a policy in another order each time."""
+    """The value with sets in place of its lists, because MinIO exports actions and resources in another order each
+    time."""
     if isinstance(value, dict):
         return frozenset((name, _unordered(each)) for name, each in value.items() if name != "Sid")
     return frozenset(map(_unordered, value)) if isinstance(value, list) else value

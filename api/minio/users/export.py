@@ -72,7 +72,6 @@ class PolicyMapping(msgspec.Struct, frozen=True):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of the policies."""
         return tuple(name.strip() for name in self.policy.split(",") if name.strip())
 
 

@@ -74,7 +74,8 @@ class UserPlan:
             self.losses[what] = reason_of(error)
 
     def lacks(self, users: Iterable[str], policies: Iterable[str]) -> None:
-        """These users do not get these policies. If a policy may have a Deny, the users get no keys."""
+        """Note that these users do not get these policies. If one of the policies may have a Deny, the users get no
+        keys."""
         for policy in policies:
             if self.may_deny(policy):
                 self.withhold(users, f"would have more rights without the policy {policy}")
@@ -153,7 +154,8 @@ class UserPlan:
         return stand_in_name(user)
 
     def _withhold_keys(self) -> None:
-        """If a list of policies or of members cannot be read, it may have any policy or any user."""
+        """Leave out the keys of users who would lack a Deny. A list of policies or members that cannot be read counts
+        as having every policy or every user."""
         export = self.export
         every = [*export.policies, *self._unreadable("policy ")]
         holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]

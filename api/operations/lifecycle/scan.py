@@ -74,7 +74,7 @@ class _Kept(msgspec.Struct, array_like=True):
         return self.arrived_ms or self.created_ms
 
 
-class _Position(msgspec.Struct, array_like=True):
+class _ScanPosition(msgspec.Struct, array_like=True):
     """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form."""
 
     prefix: int = 0
@@ -89,13 +89,13 @@ async def next_step(
 ) -> Step:
     """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start. Retention ends
     `locks_late_ms` after its date."""
-    position = msgspec.msgpack.decode(cursor, type=_Position) if cursor else _Position()
+    position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
     return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
 class _Scan:
     def __init__(
-        self, read: Read, bucket: str, rules: Rules, position: _Position, passed_ms: int, unlocked_ms: int
+        self, read: Read, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
     ) -> None:
         self._read = read
         self._bucket = bucket
@@ -116,7 +116,7 @@ class _Scan:
             examine = self._examine_uploads if number < len(self._rules.upload_prefixes) else self._examine_versions
             if await examine(prefixes[number]):
                 break
-            self._at = _Position(number + 1)
+            self._at = _ScanPosition(number + 1)
         cursor = None if self._at.prefix >= len(prefixes) else msgspec.msgpack.encode(self._at)
         return Step(self._due, self._rows, cursor, self._locked)
 

@@ -21,7 +21,7 @@ from api.access.call import Call
 from api.access.principal import Context
 from api.events.changed_versions import changed_version
 from api.events.notifications.rules import wildcard_filter
-from api.events.records import Source, event_record, kinds_of, minio_metadata
+from api.events.records import EventSource, event_record, kinds_of, minio_metadata
 from api.http.messages import Request, Response
 from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION
 from api.operations.operations import Operations
@@ -88,7 +88,7 @@ class Listening:
             raise Refused("InvalidArgument", message)
         bucket, cursor = await self._begin(name, call, context)
         with_origin = await self._authorizer.allows(ORIGIN_ACTION, ObjectName(name, ""), call, context)
-        source = Source(name, bucket.owner, self._regions.of(bucket))
+        source = EventSource(name, bucket.owner, self._regions.of(bucket))
 
         async def line(change: Change) -> bytes:
             if change.origin.quiet or change.kind not in kinds or not matches(change.key):

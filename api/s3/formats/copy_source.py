@@ -14,7 +14,7 @@ from api.http.ranges import Span
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
-from api.operations.values import Source
+from api.operations.values import ObjectToCopy
 from api.s3.formats.owners import EXPECTED_SOURCE_OWNER, require_owner
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
@@ -30,7 +30,7 @@ _VERSION = "?versionId="
 _RANGE = re.compile(r"bytes=(\d{1,18})-(\d{1,18})", re.ASCII)
 
 
-async def authorized_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> Source:
+async def authorized_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> ObjectToCopy:
     """The source of a copy, after the check that the caller may read it.
 
     Raises Refused (as `parse_source`, and AccessDenied, NoSuchBucket).
@@ -42,7 +42,7 @@ async def authorized_source(request: S3Request, authorizer: Authorizer, buckets:
     return source
 
 
-def parse_source(value: str) -> Source:
+def parse_source(value: str) -> ObjectToCopy:
     """The source in `x-amz-copy-source`. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
     name, mark, version_id = value.partition(_VERSION)
     bucket, _, key = _decode(name).removeprefix(b"/").partition(b"/")
@@ -50,7 +50,7 @@ def parse_source(value: str) -> Source:
         message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
         raise invalid_argument(HEADER, value, message)
     which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None  # boto3 does not encode a + in an id
-    return Source(_text(bucket), decode_key(key), which)
+    return ObjectToCopy(_text(bucket), decode_key(key), which)
 
 
 def _decode(text: str) -> bytes:

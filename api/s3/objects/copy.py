@@ -26,7 +26,7 @@ from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
-from api.operations.values import Changes, NewObject, Source
+from api.operations.values import Changes, NewObject, ObjectToCopy
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import (
     REDIRECT,
@@ -88,7 +88,7 @@ class CopyHandler:
         )
         return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
 
-    async def _copy(self, source: Source, request: S3Request, new: NewObject[Changes]) -> Response:
+    async def _copy(self, source: ObjectToCopy, request: S3Request, new: NewObject[Changes]) -> Response:
         headers = request.headers
         metadata = parse_description(headers, self.limits) if _replaces(headers, _METADATA) else None
         tags = new.description.tags if _replaces(headers, _TAGGING) else None
@@ -121,7 +121,7 @@ class CopyHandler:
             *version_headers(written.source_version_id, SOURCE_VERSION),
         )
 
-    async def _check_source(self, source: Source, request: S3Request) -> dict[str, str]:
+    async def _check_source(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
         """The tags of the source. Raises Refused (InvalidRequest) if the source is too large for one request.
 
         A missing source is no error here: this request may be a retry whose first attempt has copied it.
@@ -134,7 +134,7 @@ class CopyHandler:
             raise source_too_large(self.limits.put_bytes_max)
         return found.version.tags
 
-    async def _require_change(self, source: Source, request: S3Request) -> None:
+    async def _require_change(self, source: ObjectToCopy, request: S3Request) -> None:
         headers = request.headers
         same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
         replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated

@@ -14,7 +14,7 @@ from api.http.messages import Response
 from api.http.ranges import Span
 from api.operations.buckets import Buckets
 from api.operations.upload_parts import UploadParts
-from api.operations.values import Source, parse_upload_id
+from api.operations.values import ObjectToCopy, parse_upload_id
 from api.s3.formats.copy_source import CONDITIONS, RANGE, authorized_source, parse_copy_range
 from api.s3.formats.headers import version_headers
 from api.s3.objects.copy import SOURCE_VERSION, copy_result
@@ -65,7 +65,7 @@ class PartHandlers:
         source = await authorized_source(request, self.authorizer, self.buckets)
         return await self.long_responses.handle(request, lambda: self._copy(request, source, upload, number))
 
-    async def _copy(self, request: S3Request, source: Source, upload: bytes, number: int) -> Response:
+    async def _copy(self, request: S3Request, source: ObjectToCopy, upload: bytes, number: int) -> Response:
         def span_of(size: int) -> Span:
             return parse_copy_range(request.headers.get(RANGE), size, most=self.limits.put_bytes_max)
 

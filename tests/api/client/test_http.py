@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.client.endpoint import Access
-from api.client.http import ATTEMPTS, Client, Source, decode
+from api.client.http import ATTEMPTS, Client, UploadSource, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
 from api.native.headers import copy_source as parsed_copy_source
@@ -38,7 +38,7 @@ from tests.api.refusals import raises_code
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
 
 
-def body_of(data: bytes) -> Callable[[], Source]:
+def body_of(data: bytes) -> Callable[[], UploadSource]:
     return lambda: io.BytesIO(data)
 
 

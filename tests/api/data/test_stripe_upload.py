@@ -6,7 +6,7 @@ import pytest
 from api.data.coding.placement import homes
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.operations.values import NamedPart, Source
+from api.operations.values import NamedPart, ObjectToCopy
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from cluster.placement import Placement
@@ -145,9 +145,11 @@ async def test_copies_between_schemes_share_the_files(tmp_path):
             for number, source in enumerate(buckets, 1):
                 conditions = {"source_condition": NO_CONDITION, "call": o.call()}
                 into = (target, "parts", upload.upload_id, number)
-                await o.copy(Source(source, "k"), "copy", target)
+                await o.copy(ObjectToCopy(source, "k"), "copy", target)
                 assert await o.get("copy", target) == data
-                part = await o.do.upload_parts.copy(Source(source, "k"), lambda size: Span(7, size), into, **conditions)
+                part = await o.do.upload_parts.copy(
+                    ObjectToCopy(source, "k"), lambda size: Span(7, size), into, **conditions
+                )
                 parts.append(NamedPart(number, f'"{part.etag}"'))
             await o.complete(upload, *parts, bucket=target)
             assert await o.get("parts", target) == 3 * data[7:]

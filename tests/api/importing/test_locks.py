@@ -12,7 +12,7 @@ from api.importing.listing import versions_of
 from api.importing.record import Record
 from api.importing.report import Report
 from api.importing.run import Options, run_import
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from api.importing.workers import Workers
 from api.s3.formats.locks import BYPASS
 from cluster.config import S3Config
@@ -127,7 +127,7 @@ async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shor
                 put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
                 run(source, target)
                 new.send("PUT", "/box/key", RETENTION.format("GOVERNANCE", LATE).encode(), {"retention": ""}).body()
-                report = run_import(Source("old", lambda: S3Client(source)), weak, ["box"], Options(tags=True))
+                report = run_import(SourceStore("old", lambda: S3Client(source)), weak, ["box"], Options(tags=True))
                 assert "object lock" in report.failed.first["box/key"]
                 assert LATE.encode() in new.call("GET", "/box/key", query={"retention": ""}).body()
 

@@ -15,7 +15,7 @@ from api.importing.listing import versions_of
 from api.importing.room import Sizes, disk_bytes
 from api.importing.run import Options, plan_import, run_import
 from api.importing.settings import set_versioning
-from api.importing.source import Source
+from api.importing.source import SourceStore
 from api.importing.transfer import Transfer
 from api.s3.formats.originals import QUIET
 from tests.api.importing.between_clusters import _environment, blocking, in_thread  # noqa: F401 - a fixture
@@ -29,7 +29,7 @@ from tests.api.whole_cluster import running_cluster
 
 
 def source_of(access):
-    return Source(access.endpoint, lambda: S3Client(access))
+    return SourceStore(access.endpoint, lambda: S3Client(access))
 
 
 def imported(source, target, **options):

@@ -11,7 +11,7 @@ import trio
 from api.data.segments import part_span
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.operations.values import NamedPart, PartStored, Source
+from api.operations.values import NamedPart, ObjectToCopy, PartStored
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
@@ -25,7 +25,7 @@ from tests.seeded import random_bytes
 
 async def copy_part(
     o: LocalOperations,
-    source: Source,
+    source: ObjectToCopy,
     span: Span,
     upload: Upload,
     number: int = 1,
@@ -65,7 +65,7 @@ async def test_any_range_of_any_object_becomes_a_part_without_copying_bytes(o: L
         1,
     ):
         data = content[span.start : span.stop]
-        stored = await copy_part(o, Source("bucket", key), span, upload, number)
+        stored = await copy_part(o, ObjectToCopy("bucket", key), span, upload, number)
         assert stored.etag == hashlib.md5(data).hexdigest()
         assert stored.source_version_id is None
         named.append(NamedPart(number, stored.etag))
@@ -86,9 +86,9 @@ async def test_inline_bytes_and_empty_ranges_become_parts(o: LocalOperations) ->
     await o.put("small", b"0123456789")
     await o.put("large", random_bytes(10_000))
     upload = await o.begin("copy")
-    first = await copy_part(o, Source("bucket", "small"), Span(2, 5), upload, 1)
+    first = await copy_part(o, ObjectToCopy("bucket", "small"), Span(2, 5), upload, 1)
     assert (first.etag, list(first.checksums)) == (hashlib.md5(b"234").hexdigest(), ["CRC64NVME", "BLAKE3"])
-    empty = await copy_part(o, Source("bucket", "large"), Span(7, 7), upload, 1)
+    empty = await copy_part(o, ObjectToCopy("bucket", "large"), Span(7, 7), upload, 1)
     assert empty.etag == hashlib.md5(b"").hexdigest()
     await o.complete(upload, NamedPart(1, empty.etag))
     assert await o.get("copy") == b""
@@ -99,12 +99,12 @@ async def test_a_range_over_two_schemes_is_copied_as_bytes(o: LocalOperations) -
     data = random_bytes(20_000)
     await o.put("source", data, "double")
     upload = await o.begin("mixed")
-    first = await copy_part(o, Source("double", "source"), Span(0, 20_000), upload, 1)
+    first = await copy_part(o, ObjectToCopy("double", "source"), Span(0, 20_000), upload, 1)
     own = random_bytes(20_000)
     await o.complete(upload, NamedPart(1, first.etag), await o.part(upload, 2, own))
     chunks = o.chunks_on_disks()
     again = await o.begin("again")
-    mixed = await copy_part(o, Source("bucket", "mixed"), Span(10_000, 30_000), again, 1)
+    mixed = await copy_part(o, ObjectToCopy("bucket", "mixed"), Span(10_000, 30_000), again, 1)
     assert len(o.chunks_on_disks() - chunks) == 1
     await o.complete(again, NamedPart(1, mixed.etag))
     assert await o.get("again") == data[10_000:] + own[:10_000]
@@ -117,17 +117,17 @@ async def test_a_part_copy_checks_its_source_and_condition(tmp_path: Path) -> No
         data = random_bytes(6000)
         etag = (await o.put("a", data)).etag
         upload = await o.begin("copy")
-        source, span = Source("bucket", "a"), Span(0, 6000)
-        await refusal("NoSuchKey", copy_part(o, Source("bucket", "b"), span, upload))
-        await refusal("NoSuchBucket", copy_part(o, Source("missing", "a"), span, upload))
-        await refusal("NoSuchVersion", copy_part(o, Source("bucket", "a", Which(12345)), span, upload))
+        source, span = ObjectToCopy("bucket", "a"), Span(0, 6000)
+        await refusal("NoSuchKey", copy_part(o, ObjectToCopy("bucket", "b"), span, upload))
+        await refusal("NoSuchBucket", copy_part(o, ObjectToCopy("missing", "a"), span, upload))
+        await refusal("NoSuchVersion", copy_part(o, ObjectToCopy("bucket", "a", Which(12345)), span, upload))
         await refusal("BadPartNumber", copy_part(o, source, span, upload, 0))
         for condition in (Condition(if_match=("0" * 32,)), Condition(if_none_match=(etag,))):
             await refusal("PreconditionFailed", copy_part(o, source, span, upload, condition=condition))
         await copy_part(o, source, span, upload, condition=Condition(if_match=(etag,)))
         both = await o.part(upload, 2, data)
         await o.complete(upload, NamedPart(1, etag), both)
-        await refusal("EntityTooLarge", copy_part(o, Source("bucket", "copy"), Span(0, 6001), await o.begin("c")))
+        await refusal("EntityTooLarge", copy_part(o, ObjectToCopy("bucket", "copy"), Span(0, 6001), await o.begin("c")))
         await refusal("NoSuchUpload", copy_part(o, source, span, upload))
 
 
@@ -144,10 +144,10 @@ async def test_a_source_that_changes_during_the_copy_is_read_again(o: LocalOpera
 
     o.meta.before = change
     if kind is CopyPart:
-        stored = await copy_part(o, Source("bucket", "a"), Span(0, 5000), upload)
+        stored = await copy_part(o, ObjectToCopy("bucket", "a"), Span(0, 5000), upload)
         await o.complete(upload, NamedPart(1, stored.etag))
     else:
-        await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32")
+        await o.copy(ObjectToCopy("bucket", "a"), "copy", algorithm="CRC32")
     assert o.meta.before is None
     assert await o.get("copy") == new
 
@@ -156,9 +156,9 @@ async def test_a_copied_part_is_made_once_under_one_idempotency_key(o: LocalOper
     await o.put("a", random_bytes(5000))
     upload = await o.begin("copy")
     span = Span(10, 20)
-    first = await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k")
+    first = await copy_part(o, ObjectToCopy("bucket", "a"), span, upload, idempotency="k")
     await o.part(upload, 1, b"another")
-    assert await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k") == first
+    assert await copy_part(o, ObjectToCopy("bucket", "a"), span, upload, idempotency="k") == first
     listed = await o.do.upload_reads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
     assert listed.parts[0].etag == hashlib.md5(b"another").hexdigest()
 
@@ -170,7 +170,7 @@ async def test_a_copy_of_an_object_in_parts_shares_them(o: LocalOperations) -> N
     parts = [random_bytes(5000), random_bytes(6000)]
     made = await o.upload("a", *parts)
     chunks = o.chunks_on_disks()
-    written = await o.copy(Source("bucket", "a"), "copy")
+    written = await o.copy(ObjectToCopy("bucket", "a"), "copy")
     assert (written.etag, written.size, written.checksums) == (made.etag, made.size, made.checksums)
     assert o.chunks_on_disks() == chunks
     await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
@@ -181,30 +181,30 @@ async def test_a_copy_has_the_requested_checksum_and_reads_bytes_only_if_needed(
     data = random_bytes(100_000)
     await o.put("a", data)
     crc = Checksum(zlib.crc32(data).to_bytes(4, "big"))
-    written = await o.copy(Source("bucket", "a"), "b", algorithm="CRC32")
+    written = await o.copy(ObjectToCopy("bucket", "a"), "b", algorithm="CRC32")
     assert next(iter(written.checksums.items())) == ("CRC32", crc)
     assert set(written.checksums) == {"CRC32", "CRC64NVME", "SHA256", "BLAKE3"}
     for number in range(3):
         await o.disks.stop(number)
-    again = await o.copy(Source("bucket", "b"), "c", algorithm="SHA256")
+    again = await o.copy(ObjectToCopy("bucket", "b"), "c", algorithm="SHA256")
     assert next(iter(again.checksums.items())) == ("SHA256", Checksum(hashlib.sha256(data).digest()))
     assert set(again.checksums) == set(written.checksums)
-    assert list((await o.copy(Source("bucket", "c"), "d")).checksums) == list(again.checksums)
+    assert list((await o.copy(ObjectToCopy("bucket", "c"), "d")).checksums) == list(again.checksums)
 
 
 async def test_a_composite_checksum_becomes_a_full_one_on_request(o: LocalOperations) -> None:
     upload = await o.do.uploads.create("bucket", "a", PLAIN, ("SHA256", "COMPOSITE"), o.call())
     datas = [random_bytes(5000), random_bytes(6000)]
     made = await o.complete(upload, *[await o.part(upload, number, data) for number, data in enumerate(datas, 1)])
-    assert (await o.copy(Source("bucket", "a"), "same")).checksums == made.checksums
+    assert (await o.copy(ObjectToCopy("bucket", "a"), "same")).checksums == made.checksums
     whole = Checksum(hashlib.sha256(b"".join(datas)).digest())
-    assert (await o.copy(Source("bucket", "a"), "b", algorithm="SHA256")).checksums == {"SHA256": whole}
+    assert (await o.copy(ObjectToCopy("bucket", "a"), "b", algorithm="SHA256")).checksums == {"SHA256": whole}
 
 
 async def test_a_copy_retried_after_its_source_was_deleted_gives_the_first_result(tmp_path: Path) -> None:
     async with running_operations(tmp_path, up=False) as o:
         await o.put("a", b"data")
-        copy = partial(o.copy, Source("bucket", "a"), "copy")
+        copy = partial(o.copy, ObjectToCopy("bucket", "a"), "copy")
         first = await copy(idempotency="k")
         await o.do.objects.delete("bucket", "a", NO_CONDITION, o.call())
         assert await copy(idempotency="k") == first
@@ -220,7 +220,7 @@ async def test_a_copy_reads_a_source_that_appears_while_it_is_refused(tmp_path: 
                 await o.put("a", b"data")
 
         o.meta.before = come
-        written = await o.copy(Source("bucket", "a"), "copy", algorithm="CRC32C", idempotency="k")
+        written = await o.copy(ObjectToCopy("bucket", "a"), "copy", algorithm="CRC32C", idempotency="k")
         assert next(iter(written.checksums)) == "CRC32C"
 
 
@@ -236,6 +236,6 @@ async def test_a_cancelled_copy_leaves_nothing_behind(o: LocalOperations) -> Non
                 scope.cancel()
 
             o.disks.nursery.start_soon(cancel_later)
-            await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
+            await copy_part(o, ObjectToCopy("bucket", "a"), Span(0, CHUNK_BYTES), upload)
     await until(lambda: not o.disks.budget.lent_bytes)
-    await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
+    await copy_part(o, ObjectToCopy("bucket", "a"), Span(0, CHUNK_BYTES), upload)

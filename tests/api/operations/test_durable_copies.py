@@ -6,14 +6,14 @@ import pytest
 
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.operations.values import Changes, Description, NamedPart, NewObject, Source
+from api.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy
 from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Replicated
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon
 from tests.seeded import random_bytes
 
 DATA = random_bytes(DATA_BYTES)
-SOURCE = Source("single", "k")
+SOURCE = ObjectToCopy("single", "k")
 
 
 async def lose_source(o):

@@ -12,7 +12,7 @@ from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
 from api.http.version_ids import parse_version
-from api.operations.values import Description, NamedPart, NewObject, Source
+from api.operations.values import Description, NamedPart, NewObject, ObjectToCopy
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
@@ -172,7 +172,7 @@ async def test_an_upload_continues_after_restarts_of_daemons_and_members() -> No
             await cluster.stop("meta-1")
             second = await o.part(upload, 2, datas[1])
             copied = await o.do.upload_parts.copy(
-                Source("bucket", "a"),
+                ObjectToCopy("bucket", "a"),
                 lambda size: Span(1, size),
                 ("bucket", "a", upload.upload_id, 4),
                 source_condition=NO_CONDITION,

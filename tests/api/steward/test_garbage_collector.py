@@ -10,7 +10,7 @@ import trio
 from msgspec.msgpack import encode
 
 from api.data.nodes import NodeState
-from api.operations.values import Source
+from api.operations.values import ObjectToCopy
 from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_round import Tally
 from api.steward.horizon import Horizon
@@ -98,7 +98,7 @@ async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_
 async def test_a_chunk_of_two_objects_is_kept_until_both_are_deleted(tmp_path: Path, is_copy: bool) -> None:
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "a")
-        await (o.copy(Source("bucket", "a"), "b") if is_copy else stored(o, "b", data))
+        await (o.copy(ObjectToCopy("bucket", "a"), "b") if is_copy else stored(o, "b", data))
         await delete(o, "a")
         await s.rounds()
         await assert_whole(o, "b", data)

@@ -11,11 +11,10 @@ import pytest
 
 from api.host.background import stop_cluster
 from api.host.folders import folder as folder_module
-from api.host.folders.folder import Look
+from api.host.folders.folder import FolderScan
 from api.host.folders.folder_set import FolderSet
 from api.host.folders.forks import choose, knows, successor
 from api.host.folders.own_files import Copy, is_damaged, read_files
-from api.host.folders.places import Mount
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import COPY_FILE
@@ -29,8 +28,6 @@ from cluster.process import read_pid, write_pid
 from cluster.sealing import ClusterKeys
 from cluster.work_folder import live_folder
 from tests.seeded import random_bytes
-
-DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
 
 
 @contextmanager
@@ -225,7 +222,7 @@ def test_an_older_folder_is_used_and_loses_only_a_key_that_was_removed(two, tmp_
 @pytest.mark.parametrize("older", [Copy(5), Copy(7, history=(5,), settled=7)], ids=["earlier release", "this release"])
 def test_a_folder_that_was_absent_is_no_fork_and_does_not_win(older):
     for newer in (successor(older), successor(successor(Copy()))):  # the second has lost its `cluster.copy`
-        assert choose([Look(copy=older), Look(copy=newer)]) == newer
+        assert choose([FolderScan(copy=older), FolderScan(copy=newer)]) == newer
         assert knows(newer, older)
 
 

@@ -2,8 +2,11 @@
 
 import pytest
 
-from api.host.folders.places import Contents, Mount, Place, place
+from api.host.folders.places import Contents, Mount, NodePlace, place
 from cluster.config import ChunkdConfig, MemberConfig
+
+DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
+
 
 NODES = [
     *(ChunkdConfig(name=f"chunk-{n}", disk_id="", listen="", directory=f"/d{n}/chunk-{n}") for n in (1, 2)),
@@ -13,7 +16,7 @@ NODES = [
 FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("chunk-1", "meta-1"), ("chunk-2",)))
 
 
-@pytest.mark.parametrize("recorded", [{}, {"chunk-2": Place("/d2", "chunk-2", DRIVE)}])
+@pytest.mark.parametrize("recorded", [{}, {"chunk-2": NodePlace("/d2", "chunk-2", DRIVE)}])
 @pytest.mark.parametrize(
     ("given", "directories", "own"),
     [

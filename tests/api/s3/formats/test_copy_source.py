@@ -3,7 +3,7 @@
 import pytest
 
 from api.http.ranges import Span
-from api.operations.values import Source
+from api.operations.values import ObjectToCopy
 from api.s3.formats.copy_source import parse_copy_range, parse_source
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
@@ -13,29 +13,29 @@ from tests.api.refusals import raises_code
 @pytest.mark.parametrize(
     ("value", "source"),
     [
-        ("bucket/key", Source("bucket", "key")),
-        ("/bucket/key", Source("bucket", "key")),
-        ("bucket/a/b//c", Source("bucket", "a/b//c")),
-        ("bucket//key", Source("bucket", "/key")),
-        ("bucket/%2Fkey", Source("bucket", "/key")),
-        ("bucket%2Fkey%2Fother", Source("bucket", "key/other")),
-        ("%2Fbucket%2Fkey?versionId=null", Source("bucket", "key", Which(None))),
-        ("bucket/a%20b", Source("bucket", "a b")),
-        ("bucket/a+b", Source("bucket", "a b")),
-        ("bucket/a%2Bb", Source("bucket", "a+b")),
-        ("bucket/a b", Source("bucket", "a b")),
-        ("bucket/%2541", Source("bucket", "%41")),
-        ("bucket/%C3%A9", Source("bucket", "é")),
-        ("bucket/é", Source("bucket", "é")),
-        ("bucket/100%", Source("bucket", "100%")),
-        ("bucket/key?versionId=null", Source("bucket", "key", Which(None))),
-        ("bucket/key?versionId=00000000000000ff", Source("bucket", "key", Which(255, "00000000000000ff"))),
-        ("bucket/key%3FversionId=null", Source("bucket", "key?versionId=null")),
-        ("bucket/%3FversionId", Source("bucket", "?versionId")),
-        ("bucket/a?b", Source("bucket", "a?b")),
+        ("bucket/key", ObjectToCopy("bucket", "key")),
+        ("/bucket/key", ObjectToCopy("bucket", "key")),
+        ("bucket/a/b//c", ObjectToCopy("bucket", "a/b//c")),
+        ("bucket//key", ObjectToCopy("bucket", "/key")),
+        ("bucket/%2Fkey", ObjectToCopy("bucket", "/key")),
+        ("bucket%2Fkey%2Fother", ObjectToCopy("bucket", "key/other")),
+        ("%2Fbucket%2Fkey?versionId=null", ObjectToCopy("bucket", "key", Which(None))),
+        ("bucket/a%20b", ObjectToCopy("bucket", "a b")),
+        ("bucket/a+b", ObjectToCopy("bucket", "a b")),
+        ("bucket/a%2Bb", ObjectToCopy("bucket", "a+b")),
+        ("bucket/a b", ObjectToCopy("bucket", "a b")),
+        ("bucket/%2541", ObjectToCopy("bucket", "%41")),
+        ("bucket/%C3%A9", ObjectToCopy("bucket", "é")),
+        ("bucket/é", ObjectToCopy("bucket", "é")),
+        ("bucket/100%", ObjectToCopy("bucket", "100%")),
+        ("bucket/key?versionId=null", ObjectToCopy("bucket", "key", Which(None))),
+        ("bucket/key?versionId=00000000000000ff", ObjectToCopy("bucket", "key", Which(255, "00000000000000ff"))),
+        ("bucket/key%3FversionId=null", ObjectToCopy("bucket", "key?versionId=null")),
+        ("bucket/%3FversionId", ObjectToCopy("bucket", "?versionId")),
+        ("bucket/a?b", ObjectToCopy("bucket", "a?b")),
     ],
 )
-def test_a_copy_source_is_decoded_once(value: str, source: Source) -> None:
+def test_a_copy_source_is_decoded_once(value: str, source: ObjectToCopy) -> None:
     assert parse_source(value) == source
 
 

@@ -5,7 +5,7 @@ from urllib.parse import quote
 
 from api.client.s3_writes import tagging_document
 from api.http.version_ids import in_commit_key, parse_version
-from api.operations.values import Source
+from api.operations.values import ObjectToCopy
 from api.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET
 from api.s3.protocol import xml
 from tests.api.originals import DATE, KMS, UUID, given
@@ -110,5 +110,5 @@ async def test_a_cluster_of_level_4_refuses_and_keeps_its_form_of_ids():
 
 
 def test_an_id_of_level_4_gives_the_idempotency_key_of_that_release():
-    assert in_commit_key(Source("b", "k", parse_version(OF_LEVEL_4))) == Source("b", "k", (5,))
+    assert in_commit_key(ObjectToCopy("b", "k", parse_version(OF_LEVEL_4))) == ObjectToCopy("b", "k", (5,))
     assert in_commit_key(parse_version(UUID)) != in_commit_key(parse_version(OF_AWS))
