@@ -39,8 +39,6 @@ nodes of the folder if the supervisor is filling it again."""
 
 UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""
-
-
 _PREFIX = "trilith-run-"
 
 

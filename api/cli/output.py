@@ -15,7 +15,6 @@ from cluster.volumes import Capacity
 
 __all__ = ["Skipped", "confirm", "describe_space", "meter", "print_json", "say", "table"]
 
-
 _ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
 """Codes of Unavailable that concern one object. After others, such as NoQuorum, the next object would fail too."""
 

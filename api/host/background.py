@@ -34,8 +34,6 @@ from cluster.process import find_process, read_pid
 from cluster.work_folder import is_supervised, live_folder
 
 _STATUS_S = 10.0  # how long `down` waits for the status (chosen)
-
-
 _NOT_KNOWN = "it is not known whether the cluster can spare this host"
 
 

@@ -23,8 +23,6 @@ from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
 """The associated data of the seal. No access key has a space."""
-
-
 _LAYOUTS = {True: "layout server", False: "layout up"}
 """A setup states its layout among its `nodes`, because earlier releases refuse a new field. No node has such a name."""
 

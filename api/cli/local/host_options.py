@@ -16,12 +16,8 @@ from api.terminal import say
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import Shape
 from cluster.local.public import PublicAccess
-from cluster.local.takeover import (
-    cluster_folder,
-)
-from cluster.ports import (
-    is_loopback,
-)
+from cluster.local.takeover import cluster_folder
+from cluster.ports import is_loopback
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
@@ -45,7 +41,6 @@ disk_option = click.option(
     help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
 )
 
-
 member_dir_option = click.option(
     "--member-dir",
     multiple=True,
@@ -53,7 +48,6 @@ member_dir_option = click.option(
     callback=member_folders,
     help="A folder for metadata members; once for each drive (default: DIRECTORY).",
 )
-
 
 root_key_option = click.option(
     "--root-key-file",
@@ -91,7 +85,6 @@ def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
 
 address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
 
-
 apply_option = click.option(
     "--apply",
     "apply_file",
@@ -100,13 +93,11 @@ apply_option = click.option(
     help="At each start, apply this file of `trilith apply` (or TRILITH_APPLY).",
 )
 
-
 copies_option = click.option(
     "--copies",
     type=click.IntRange(1, 5),
     help="Replicas of each object in a new cluster (default 3, or as many as it has disks).",
 )
-
 
 apis_option = click.option(
     "--apis",

@@ -38,17 +38,11 @@ from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import (
-    local_nodes_only,
-    own_host,
-)
+from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.owner import act_as_owner
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.systemd import unit
-from cluster.local.takeover import (
-    has_cluster,
-    refuse_minio_data,
-)
+from cluster.local.takeover import has_cluster, refuse_minio_data
 from cluster.local.waiting import refuse_waiting_host
 from cluster.work_folder import live_folder
 

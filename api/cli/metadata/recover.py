@@ -43,10 +43,7 @@ _CONTENT = {
     "nowhere": "cannot come back, because no known disk has the content",
 }
 
-
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-
-
 _PORT = click.IntRange(0, 65535)
 
 

@@ -15,14 +15,12 @@ from cluster.linux import require_linux
 _FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
 """Skipped without a word, also with a value such as `=true`."""
 
-
 _NOT_USED = (
     *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
     *("shutdown-timeout", "idle-timeout", "read-header-timeout", "conn-user-timeout", "send-buf-size", "recv-buf-size"),
     *("conn-read-deadline", "conn-write-deadline", "conn-client-read-deadline", "conn-client-write-deadline"),
     *("log-dir", "log-size", "log-prefix"),
 )
-
 
 _OPTION = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
 

@@ -14,13 +14,7 @@ from api.host_sync.sharing import APPLIED_FILE, own_recipient
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
-from cluster.identity import (
-    Credentials,
-    load_identity,
-    make_cluster_key,
-    make_node_certificate,
-    write_credentials,
-)
+from cluster.identity import Credentials, load_identity, make_cluster_key, make_node_certificate, write_credentials
 from cluster.local import public
 from cluster.node_keys.registry import Registry
 from metaraft.backup.restore import reset
