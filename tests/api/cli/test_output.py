@@ -106,7 +106,7 @@ def test_an_interrupt_is_unwrapped_from_nurseries_and_other_groups_are_not(kind:
 @pytest.mark.probe
 def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
     program = (
-        "from api.cli.output import reporting_errors\n"
+        "from api.terminal import reporting_errors\n"
         "import click\n"
         "def body():\n"
         "    while True: click.echo('x' * 4096)\n"
