@@ -27,16 +27,16 @@ def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}
 _HOST = {
     "list": ".hosts.listing:show",
     "add": ".hosts.invite:invite",
-    "replace": ".hosts.replace:replace",
+    "replace": ".hosts.invite:replace",
     "remove": ".hosts.remove:remove",
 }
 _DISK = {
     "list": ".disks.listing:show",
     "add": ".disks.add:add_disk",
-    "set": ".disks.change:change",
-    "remove": ".disks.remove:remove",
-    "drain": ".disks.change:drain",
-    "replace": ".disks.replace:replace",
+    "set": "api.cli.disks.change:change",
+    "remove": ".disks.change:remove",
+    "drain": "api.cli.disks.change:drain",
+    "replace": ".disks.add:replace",
 }
 _PROCESS = {
     "restart": ".local.process:restart",
@@ -80,6 +80,7 @@ _BACKUP = {
     "check": ".check.snapshot_check:check_chunks",
 }
 
+_IMPORT = {name: f".importing.{name}_command:{name}" for name in ("s3", "iam", "minio")}
 _BUCKET_HELP = """Add and set up buckets; take snapshots, undo mistakes.
 
 \b
@@ -173,7 +174,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
         "host": _group(_HOST_HELP, _HOST),
         "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
-        "autojoin": Lazy(".hosts.host:host", "Run one of several hosts that form a cluster by themselves."),
+        "autojoin": Lazy(".hosts.join:autojoin", "Run one of several hosts that form a cluster by themselves."),
         "disk": _group(_DISK_HELP, _DISK),
         "edge": _group(_EDGE_HELP, _EDGE),
         "class": Lazy(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
@@ -186,7 +187,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
         "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
         "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
-        "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
+        "import": _group("Copy buckets and users from another S3 store.", _IMPORT),
         "alert": Lazy(".monitoring.alerts:alert", "Try the webhook that gets the problems of the cluster."),
         "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),
         "report": Lazy(".monitoring.report:report", "Write one file for a bug report, without secrets."),

@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from api.host_sync.envelope import Recipient
-from api.host_sync.items import AUTHORITY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY, SETTING, files_of, read_item
+from api.host_sync.items import SETTING, files_of, read_item
 from api.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
 from api.host_sync.sharing import (
     apply_shared,
@@ -25,6 +25,7 @@ from api.workers.states import WorkerStates
 from api.workers.worker import Worker, run_workers
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
+from cluster.host_files import AUTHORITY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
 from cluster.identity import NodeIdentity, file_version, has_authority
 from cluster.idle import idle_since
 from cluster.local.key_files import apis_with_other_keys

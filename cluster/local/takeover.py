@@ -1,4 +1,4 @@
-"""What all commands know about a cluster on the folders of MinIO. `api.cli.minio_server.takeover` fills that cluster.
+"""What all commands know about a cluster on the folders of MinIO. `api.minio.takeover` fills that cluster.
 
 * The cluster is in `FOLDER/.trilith`. MinIO ignores that name, and no bucket can have it.
 * The section `takeover` of the configuration is written with the cluster, and never added later. Only a cluster whose
@@ -12,9 +12,10 @@ from pathlib import Path
 
 from cluster.config import FILE_NAME, Config, TakeoverConfig
 from cluster.errors import Refused, Unavailable
+from cluster.host_files import COPY_FILE
 from cluster.local.endpoints import STARTING_FILE
 from cluster.twin_files import FORMAT_NAME
-from cluster.work_folder import COPY_FILE, INNER_NAME, is_supervised
+from cluster.work_folder import INNER_NAME, is_supervised
 
 MINIO_NAME = ".minio.sys"
 

@@ -1,34 +1,23 @@
-"""`trilith member`: lists and changes the voters."""
-
-from pathlib import Path
+"""`trilith member`: lists and changes the metadata members."""
 
 import click
 
+from api.admin.local.replace_member import move_leadership, prepare_member, replace_member
+from api.admin.local.voters import add_next_member, remove_member
+from api.admin.session import operate_members
 from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import confirm, print_json, say
-from api.cli.session import operate_members
-from api.cli.sharing import certify_node
+from api.cli.output import print_json
+from api.cli.printer import Printer
 from api.client.progress import shown
-from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress, refuse_missing
-from cluster.errors import Refused, Unavailable
-from cluster.identity import speaks_tcp
-from cluster.local.hosts import is_this_host, local_nodes_only
-from cluster.local.sections import write_members
-from cluster.local.sudo import provide_drive
-from metaraft.members.folders import incarnation_of, prepare_successor
-from metaraft.members.operator import Member, Operator, member_of
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import Plan, make_note, noted, sole_command
-from metaraft.protocol.addresses import added_slot, dial_address, new_address, remembered, with_members
-from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import Membership, SlotAssignment, is_incarnation
+from cluster.config import FILE_NAME
+from metaraft.members.operator import Member, Operator
 
 _FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
 """Hidden aliases of options of `replace`."""
 
 
-@click.group(cls=Verbs, sources={"add": ".metadata.voters:add", "remove": ".metadata.voters:remove"})
+@click.group(cls=Verbs)
 def member() -> None:
     """Manage the metadata members, which form the quorum."""
 
@@ -46,13 +35,6 @@ def list_members(directory: str | None, as_json: bool) -> None:
         _print(one)
 
 
-def _member(config: Config, name: str) -> MemberConfig:
-    """The section of a member, also of one that was added on another host. Raises Refused (UnknownNode, WrongRole)."""
-    if added_slot(name) is not None and all(node.name != name for node in config.nodes):
-        operate_members(config, Operator.views)
-    return member_of(with_members(config, remembered(config)), name)
-
-
 def _print(member: Member) -> None:
     lacks = "" if not member.lacks else f"  lacks {member.lacks}"
     error = f"  {shown(member.error)}" if member.error else ""
@@ -62,20 +44,36 @@ def _print(member: Member) -> None:
     )
 
 
+@member.command()
+@click.option("--socket", default="", metavar="tcp:HOST:PORT", help="Its address (default: a free one on this host).")
+@dir_option()
+def add(socket: str, directory: str | None) -> None:
+    """Add a member on this host. New members begin to vote in pairs: one voter becomes three, and three become five.
+
+    If the command was interrupted, run it again.
+    """
+    click.echo(f"{add_next_member(config_of(directory), socket, Printer())} is a member")
+
+
+@member.command()
+@click.argument("name")
+@dir_option()
+@yes_option
+def remove(name: str, directory: str | None, yes: bool) -> None:
+    """Remove member NAME for good. Its folder is not deleted.
+
+    If the command was interrupted, run it again.
+    """
+    remove_member(config_of(directory), name, Printer(yes=yes))
+    click.echo(f"{name} is removed")
+
+
 @member.command(name="move-leader")
 @click.argument("name")
 @dir_option()
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
-    config = config_of(directory)
-    slot = _member(config, name).slot
-
-    async def act(operator: Operator) -> None:
-        await operator.move(slot)
-        if (await operator.leader()).slot != slot:
-            raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
-
-    operate_members(config, act)
+    move_leadership(config_of(directory), name)
     click.echo(f"{name} leads")
 
 
@@ -100,119 +98,8 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
 
     To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
     """
-    replace_member(config_of(directory), name, address, other_host=other_host, new_successor=new_successor, yes=yes)
-
-
-def replace_member(
-    config: Config, name: str, address: str, *, other_host: bool = False, new_successor: bool = False, yes: bool
-) -> None:
-    """Replace a member, or resume its replacement. The arguments are those of `trilith member replace`."""
-    node = _member(config, name)
-    if address:
-        new_address(config, address)
-    if not other_host:
-        refuse_missing(node)
-    if other_host and not address:
-        raise Refused("NoAddress", "--other-host needs --socket: where the other members reach the successor")
-    if len(with_members(config, remembered(config)).member) == 1:
-        raise Refused(
-            "LastMember",
-            f"{name} is the only member: there is no other to copy the metadata from. It mends itself when it "
-            "starts. If it cannot, run `trilith recover DIRECTORY`, or `trilith backup restore FILE DIRECTORY`",
-        )
-    if not other_host:
-        provide_drive(config.path(node.directory))
-    with sole_command(config, node):
-        _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)
-
-
-def _replace(
-    config: Config, node: MemberConfig, *, address: str, other_host: bool, new_successor: bool, yes: bool
-) -> None:
-    found = noted(config, node)
-    plan = None if new_successor else found
-    if plan is not None and (address not in ("", plan.address) or other_host != plan.other_host):
-        raise Refused(
-            "OtherReplacement",
-            f"an unfinished replacement of {node.name} has {plan.address or 'the same address'}; finish it first with "
-            f"`trilith member replace {node.name}{_options(plan)}`, or abandon its successor with --new-successor",
-        )
-
-    async def look(operator: Operator) -> Membership:
-        leader = await operator.leader()
-        if node.slot not in leader.in_force.assignments:
-            raise _removed(node)
-        if not address and plan is None:
-            _require_here(config, node, leader.in_force)
-        _require_quorum_without(leader.in_force, leader, node)
-        return leader.in_force
-
-    membership = operate_members(config, look)
-    _print_plan(config, node, plan, plan.address if plan else address, other_host=other_host)
-    say(f"  {needed(membership, node)}")
-    if new_successor and found is not None:
-        say(f"  the abandoned successor {found.successor} can no longer become a member either")
-    if not yes:
-        confirm()
-    made = plan or make_note(config, node, address=address, other_host=other_host)
-    operate_members(config, lambda operator: Replacement(operator, node, made, say).run())
-
-
-def _options(plan: Plan) -> str:
-    return (f" --socket {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
-
-
-def _removed(node: MemberConfig) -> Refused:
-    return Refused("NoSuchSlot", f"{node.name} was removed; `trilith member add` adds a new member")
-
-
-def _require_here(config: Config, node: MemberConfig, membership: Membership) -> None:
-    """Refuse to create a successor on this host with the address of another host."""
-    place = dial_address(config, node, membership)
-    if isinstance(place, TcpAddress) and not is_this_host(place.host) and node not in local_nodes_only(config).member:
-        raise Refused(
-            "OtherHost",
-            f"{node.name} belongs to the host {place.host}, so run this there. If that host is lost, run "
-            f"`trilith host replace {place.host}` here",
-        )
-
-
-def _require_quorum_without(membership: Membership, leader: MembersResponse, node: MemberConfig) -> None:
-    """Refuse if the other voters are no majority. The leader checks this too, but only after the user has confirmed."""
-    there = (membership.voters - {node.slot}) & {leader.slot, *leader.lacking}
-    if len(there) < membership.majority and membership.assignments[node.slot].voter:
-        raise Refused(
-            "CostsQuorum",
-            f"without slot {node.slot} only {len(there)} voters respond, and {membership.majority} of "
-            f"{len(membership.counted)} are needed: restart another member first",
-        )
-
-
-def _print_plan(config: Config, node: MemberConfig, plan: Plan | None, address: str, *, other_host: bool) -> None:
-    say(f"{node.name} (slot {node.slot}) is {'being ' if plan else ''}replaced by a successor with an empty disk:")
-    say("  its present disk is excluded from the cluster from then on, even if it returns")
-    if other_host:
-        say(f"  the successor runs on another host, at {address}; the folder here is not changed")
-    else:
-        say(f"  {folder_to_be(config.path(node.directory), begun=plan is not None)}")
-        if address:
-            say(f"  the address of the successor is {address}")
-
-
-def folder_to_be(folder: Path, *, begun: bool) -> str:
-    """Describe what will happen to a member's folder on this host. `begun` means that the replacement is being
-    resumed."""
-    if folder.exists():
-        return f"its folder {folder} is renamed, not deleted"
-    if begun:
-        return f"there is no folder at {folder} (any more)"
-    return f"there is no folder at {folder}: lost, or on another host? Then run this there, or use --other-host"
-
-
-def needed(membership: Membership, node: MemberConfig) -> str:
-    """How many of the other members must be available until the successor votes."""
-    left = len(membership.voters - {node.slot})
-    return f"until it has caught up and votes, {membership.majority} of the other {left} voters must be available"
+    config = config_of(directory)
+    replace_member(config, name, address, Printer(yes=yes), other_host=other_host, new_successor=new_successor)
 
 
 @member.command()
@@ -230,45 +117,5 @@ def needed(membership: Membership, node: MemberConfig) -> str:
 @dir_option()
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
     """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
-    config = config_of(directory)
-    node = _member(config, name)
-    if not is_incarnation(incarnation):
-        raise Refused(
-            "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
-        )
-    if listen:
-        new_address(config, listen)
-    provide_drive(config.path(node.directory))
-
-    async def act(operator: Operator) -> SlotAssignment:
-        assigned = (await operator.leader()).in_force.assignments.get(node.slot)
-        if assigned is None:
-            raise _removed(node)
-        _require_expected(node, incarnation, assigned)
-        write_members(config.base, operator.config)
-        return assigned
-
-    with sole_command(config, node):
-        is_new = incarnation_of(config.path(node.directory)) != incarnation
-        if is_new and operate_members(config, act).joining and speaks_tcp(config):
-            certify_node(config, name, MEMBER)
-        prepare_successor(config, node, incarnation, listen=listen)
-    click.echo(
-        f"created {config.path(node.directory)}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
-    )
-
-
-def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:
-    """Refuse unless the slot is assigned to this incarnation and the incarnation does not vote yet.
-
-    A voter's folder must not be created a second time, because the new folder would lack the votes that the voter has
-    cast.
-    """
-    if assigned.incarnation != incarnation:
-        raise Refused("NotSeated", f"slot {node.slot} is of incarnation {assigned.incarnation}, not {incarnation}")
-    if assigned.voter:
-        raise Refused(
-            "MadeBefore",
-            f"incarnation {incarnation} already votes in slot {node.slot}; if its disk is lost, "
-            f"`trilith member replace {node.name}` chooses another",
-        )
+    folder = prepare_member(config_of(directory), name, incarnation, listen)
+    click.echo(f"created {folder}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}")

@@ -11,13 +11,13 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
-from api.cli.doubts import has_placeholder, size_doubt
 from api.cli.grammar import Verbs
-from api.cli.local.named_paths import prepare_folder
 from api.cli.options import config_of, dir_option, json_option, warn
 from api.cli.output import print_json, say
-from api.cli.restarts import Restarts
-from api.cli.sharing import Sharing
+from api.client.value_warnings import has_placeholder, size_warning
+from api.host.owner import prepare_folder
+from api.host.restarts import Restarts
+from api.host.sharing import Sharing
 from api.host_sync.items import SETTING
 from cluster.config import Config, toml_value
 from cluster.errors import Refused
@@ -92,7 +92,9 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
         key = _known(config, key.strip())
         values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
     for key, value in values.items():
-        warn(f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_doubt(str(value)))
+        warn(
+            f"{key} has a variable, which is not replaced" if has_placeholder(str(value)) else size_warning(str(value))
+        )
     _change(config, values, no_wait=no_wait)
 
 

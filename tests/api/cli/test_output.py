@@ -16,8 +16,9 @@ from hypothesis import strategies as st
 
 from api.cli.main import main
 from api.cli.options import json_option
-from api.cli.output import exit_code, meter, print_json, reporting_errors, say, unwrap_interrupt
+from api.cli.output import meter, print_json, say
 from api.client.progress import shown
+from api.terminal import exit_code, reporting_errors, unwrap_interrupt
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
@@ -105,7 +106,7 @@ def test_an_interrupt_is_unwrapped_from_nurseries_and_other_groups_are_not(kind:
 @pytest.mark.probe
 def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
     program = (
-        "from api.cli.output import reporting_errors\n"
+        "from api.terminal import reporting_errors\n"
         "import click\n"
         "def body():\n"
         "    while True: click.echo('x' * 4096)\n"

@@ -5,21 +5,16 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.cli import sharing
-from api.cli.hosts.invitation import certificate_for
+from api.host import sharing
+from api.host.joining.invitation import certificate_for
 from api.host_sync.follower import HostSync
-from api.host_sync.items import CERTIFICATE, CERTIFICATE_USE, CLUSTER_KEY, ROOT_KEY, SETTING, read_item
+from api.host_sync.items import CERTIFICATE_USE, SETTING, read_item
 from api.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
 from api.host_sync.sharing import APPLIED_FILE, own_recipient
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
-from cluster.identity import (
-    Credentials,
-    load_identity,
-    make_cluster_key,
-    make_node_certificate,
-    write_credentials,
-)
+from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
+from cluster.identity import Credentials, load_identity, make_cluster_key, make_node_certificate, write_credentials
 from cluster.local import public
 from cluster.node_keys.registry import Registry
 from metaraft.backup.restore import reset

@@ -1,0 +1,54 @@
+"""Compares the reference counts and usage counters of the metadata with the rows that they count."""
+
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import msgspec
+
+from api.admin.local.saving import save_snapshot
+from api.terminal import meter, print_json, reporting_errors, say
+from cluster.config import FILE_NAME, Config, load
+from cluster.linux import fcntl
+from metaraft.check.references import compare
+from metaraft.protocol.check import WrongCounters
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.snapshot.snapshot_file import open_snapshot, roomy_folder
+
+
+def compare_counters(config: Config) -> WrongCounters | None:
+    """Compare the counters in a temporary snapshot, which is saved in the folder of the cluster's logs. If that fails,
+    print the error and return None."""
+    # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
+    line = [sys.executable, "-P", "-m", __name__, config.base]
+    done = subprocess.run(line, stdout=subprocess.PIPE, check=False)  # noqa: S603 - ourselves
+    if done.returncode < 0:
+        say(f"trilith: the process that read the metadata was ended by signal {-done.returncode}")
+    return None if done.returncode else msgspec.json.decode(done.stdout, type=WrongCounters)
+
+
+@reporting_errors()
+def main(folder: str) -> None:
+    """The child process, which prints the result as JSON."""
+    config = load(Path(folder, FILE_NAME))
+    logs = Path(config.home, config.run)
+    with meter() as progress, ExitStack() as opened:
+        if (roomy := roomy_folder(logs, Path(config.base))) != logs:
+            roomy = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=roomy)))
+        file = roomy / "check.snapshot"
+        # All checks use one file name, one after the other. So the next check replaces what a killed one has left.
+        with (config.path(config.run) / "check.lock").open("a") as lock:
+            progress.start("waiting for another check", None)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            save_snapshot(config, file, progress, replace=True)
+            txn = opened.enter_context(open_snapshot(file))
+            file.unlink()  # the file stays readable until it is closed
+        progress.start("comparing references", None)
+        found = compare(LmdbReader(txn))
+    print_json(found)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,149 @@
+"""Creates the cluster of a new host, with its root key, and says how clients reach that host."""
+
+import os
+import re
+import socket
+from collections.abc import Collection
+from contextlib import suppress
+from copy import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from api.host.spec import HostSpec
+from cluster.config import Config
+from cluster.errors import Refused, Unavailable
+from cluster.identity import ACCESS_KEY, Credentials
+from cluster.local.api_processes import note_automatic
+from cluster.local.create import create
+from cluster.local.endpoints import read_endpoints
+from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, has_authority, key_pin, names_of
+from cluster.local.restored import refuse_unfinished_recovery
+from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.takeover import refuse_minio_data
+from cluster.ports import all_addresses, is_loopback, join_listen, listens_on_all_addresses, parse_listen
+from cluster.text import decode_json
+
+ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
+
+_ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # these four signs divide the parts of an Authorization header
+
+
+def create_cluster(spec: HostSpec) -> Config:
+    """Create a cluster without starting it. Raises Refused if the folder has data, or if another process uses it."""
+    refuse_minio_data([spec.folder, *spec.disks])
+    with locked(spec.folder / RUN_NAME):
+        refuse_unfinished_recovery(spec.folder)
+        return create_locked(spec)
+
+
+def create_locked(spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any) -> Config:
+    """Create a cluster in folders that the caller has locked. `key` replaces the root key of the spec.
+    `cluster.local.create.create` explains the other arguments and the refusals."""
+    shape = replace(spec.shape(), root_key=key or root_key(spec.root_key_file))
+    made = create(spec.folder, shape, forks=forks, **fields)
+    if not spec.is_server or len(spec.folders) > 1:
+        note_automatic(made, None if spec.apis else shape.apis)
+    return made
+
+
+def means_address(host: str) -> bool:
+    """Whether a name or an address is one by which other hosts can reach this host."""
+    return host not in ("0.0.0.0", "::") and not is_loopback(host)  # noqa: S104 - compared only
+
+
+def root_key(file: Path | None) -> Credentials | None:
+    """The root key in the file or in the environment, if any. Raises Refused (NoKeys) if that key is not valid."""
+    values = [os.environ.get(name, "") for name in ROOT_VARIABLES]
+    if file is not None:
+        try:
+            found = decode_json(file.read_bytes(), Credentials)
+        except ValueError:
+            raise Refused("NoKeys", f"{file} is not a JSON object with access_key and secret_key") from None
+    elif any(values):
+        found = Credentials(*values)
+    else:
+        return None
+    return checked_root_key(found, str(file or " and ".join(ROOT_VARIABLES)))
+
+
+def checked_root_key(found: Credentials, source: str) -> Credentials:
+    """Return the key if it is valid for root. Otherwise raise Refused (NoKeys), whose message does not quote it."""
+    secret = found.secret_key
+    is_usable = secret.isprintable() and secret == secret.strip() and 8 <= len(secret.encode()) <= 1024
+    if not _ACCESS_KEY.fullmatch(found.access_key) or not is_usable:
+        raise Refused(
+            "NoKeys",
+            f"the root key in {source} is not allowed: the access key has 3 to 128 "
+            "ASCII characters without spaces and /:,= and the secret key has 8 to 1024 bytes on one line",
+        )
+    if ACCESS_KEY.fullmatch(found.account_id):
+        return found
+    return Credentials(found.access_key, secret, "root")  # ACLs and headers could not carry this name as an id
+
+
+def public_endpoint(config: Config, host: str) -> str:
+    """The HTTPS URL of the host with this address. It is empty unless `s3.public_listen` is set."""
+    if not config.api or not config.s3.public_listen:
+        return ""
+    return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+
+
+def https_settings(config: Config, host: str) -> dict[str, object]:
+    """The settings that turn HTTPS on: for the object port, and for a console that `trilith server` has opened to other
+    machines. `host` is this host's address."""
+    values: dict[str, object] = {"s3.public_listen": all_addresses(host)}
+    if plain_port_warning(config):
+        with suppress(Unavailable):
+            if listens_on_all_addresses(urlsplit(read_endpoints(Path(config.base)).operator).port or 0):
+                values["s3.public_operator"] = True
+    return values
+
+
+def plain_port_warning(config: Config) -> str:
+    """A warning if HTTPS is turned on while `trilith server` serves plain HTTP to other machines, or else the empty
+    string. `config` is the configuration before that change."""
+    if config.is_server and not config.s3.public_listen:
+        for api in config.api:
+            if not api.tls_cert and listens_on_all_addresses(parse_listen(api.object_listen)[1]):
+                return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"
+    return ""
+
+
+def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
+    """What to do if the public URL has the address of a host that is `gone`; otherwise empty. `host` is this host's
+    address, which the advice suggests unless it is gone too."""
+    if urlsplit(url := config.s3.public_url).hostname not in gone:
+        return ""
+    direct = "" if host in gone else public_endpoint(config, host)
+    return (
+        f"The public URL {url} leads to the host that has left. Links and new edges use it, so change it:\n"
+        f"  trilith settings set s3.public_url={direct or 'URL'}"
+    )
+
+
+def _certified_name(folder: Path) -> str:
+    """A name by which clients can verify this host: its own name, or else the first name in the certificate, as in a
+    container."""
+    own, names = socket.gethostname(), []
+    if os.path.exists(folder / CERTIFICATE):
+        with suppress(Refused, OSError, ValueError):
+            names = [name for name in names_of(folder) if not name.startswith("*")]
+    return own if own in names or not names else names[0]
+
+
+def advice_for_clients(config: Config, host: str) -> str:
+    """Where clients connect, and how they get the cluster's authority. Empty if other machines are not served. `host`
+    is this host's address, if it has one."""
+    url, folder = config.s3.public_url, config.path(config.identity.tls)
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _certified_name(folder))):
+        return ""
+    lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
+    if has_authority(folder):
+        lines += [
+            "The cluster has issued its own certificate. To trust it, run this on each client:",
+            f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{AUTHORITY_PATH} -o trilith-ca.pem"
+            ' && export AWS_CA_BUNDLE="$PWD/trilith-ca.pem"',
+            f"For the command on another machine: trilith login {url or direct} --pin {key_pin(folder)}",
+        ]
+    return "\n".join(lines)

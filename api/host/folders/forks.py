@@ -1,0 +1,58 @@
+"""Tells a folder that is merely behind from the folder of a **fork**: a copy of the server that has run on its own.
+
+* Each start, each clean stop and each change of the small files makes a new generation of `cluster.copy`. A copy lists
+  the generations before it. A folder **knows** the generations that its copy lists.
+* A generation is **settled** once the folders of a majority of the members have stored it. A server needs such a
+  majority to run, so every later copy of the same history knows that generation.
+* So two folders have different histories if neither knows the settled generation of the other. A folder also
+  contradicts a copy if that copy names it as a witness of the settled generation, and the folder does not know it.
+* The majority of the folders decides between two histories. In a tie, the folders that contradict the newest copy count
+  as restored from an old image if they have settled no generation of their own. The newest copy then wins.
+"""
+
+import secrets
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from api.host.folders.folder import FolderScan
+from api.host.folders.own_files import Copy
+
+HISTORY_MAX = 1000
+"""The most generations that a copy lists. All older ones count as known (chosen: 9 kB, and years of weekly
+restarts)."""
+
+
+def successor(copy: Copy) -> Copy:
+    """The same content under the next generation number. The number has a random part, so that two forks get different
+    numbers even if their clocks are behind."""
+    generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
+    history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
+    return replace(copy, generation=generation, history=history, settled=_settled(copy))
+
+
+def knows(own: Copy, other: Copy) -> bool:
+    """Whether `own` knows the generation that `other` has settled."""
+    listed = (*own.history, own.generation)
+    return _settled(other) in listed or _settled(other) < listed[0]
+
+
+def choose(scans: Sequence[FolderScan]) -> Copy | None:
+    """The newest copy that most folders agree with. None if as many folders are of another history."""
+    copies = [(scan.copy or Copy(files=scan.files), scan.nodes) for scan in scans]
+    for own, _ in sorted(copies, key=lambda pair: (_settled(pair[0]), pair[0].generation), reverse=True):
+        others = [(copy, nodes) for copy, nodes in copies if copy.generation and not knows(copy, own)]
+        forks = sum(not knows(own, copy) for copy, _ in others)
+        denying = sum(knows(own, copy) and not nodes.isdisjoint(own.witnesses) for copy, nodes in others)
+        agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
+        if forks and agreeing == forks + denying:
+            return None
+        if agreeing >= forks + denying:  # one of two folders may have been set back, which is no fork
+            return own
+    return None
+
+
+def _settled(copy: Copy) -> int:
+    """The settled generation. A copy of an earlier release has no history, so its own generation counts as settled."""
+    return copy.settled if copy.history else copy.generation

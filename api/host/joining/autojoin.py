@@ -1,0 +1,173 @@
+"""Runs a host of `trilith autojoin`: one of several hosts that form a cluster automatically, for example in containers.
+
+The hosts authenticate each other by a shared secret (`shared_secret`). A host first becomes part of the cluster
+(`newcomer`), and then lets others join (`admission`). The supervisor runs as a child process, so it never has the CA's
+key, which this process uses for invitations.
+"""
+
+import signal
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+from copy import replace
+from functools import partial
+from itertools import chain
+from pathlib import Path
+
+import trio
+
+from api.admin import action
+from api.host.joining.admission import admit_newcomers, read_known_hosts
+from api.host.joining.newcomer import Arrival, run_step
+from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
+from api.host.joining.settings import apply_settings
+from api.host.run import apply_at_start
+from api.host.spec import HostSpec
+from api.host.waiting_port import serve_waiting
+from api.server.sockets import bind
+from api.terminal import say, unwrap_interrupt
+from cluster import log
+from cluster.config import FILE_NAME, load
+from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.identity import speaks_tcp
+from cluster.local.create import Shape
+from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.hosts import is_named, is_this_host
+from cluster.local.listed_hosts import pass_on_hosts, read_hosts
+from cluster.local.restored import JOINING_FILE
+from cluster.local.supervisor import live_config, supervisor_pid
+from cluster.local.takeover import refuse_minio_data
+from cluster.local.waiting import marked_as_waiting
+from cluster.ports import join_listen
+from cluster.tasks import open_tasks
+from cluster.work_folder import live_folder
+
+_POLL_S = 0.1
+
+
+def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
+    """Run one of the `hosts` until a signal, and return the supervisor's exit code. `settings` is the file of
+    `apply_settings`. Raises Refused if the folder has other data, or if the list or the settings are not valid."""
+    pass_on_hosts(hosts)
+    refuse_minio_data([spec.folder, *spec.disks])
+    _refuse_cluster_of_one_machine(spec.folder, hosts)
+    log.quiet()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
+    signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # so that threads can lock the folder
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, _interrupt)
+    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this process
+        return trio.run(_run_host, replace(spec, folders=(spec.folder.resolve(),)), hosts, secret_file, settings)
+    return 0
+
+
+class WaitingPort:
+    """Shows why this host waits: to probes and clients on the object port, in the log, and through `on_reason`."""
+
+    def __init__(self) -> None:
+        self._reason = "this host is starting"
+        self.on_reason: Callable[[str], None] = lambda _reason: None
+
+    def report(self, reason: str) -> None:
+        """Set the reason, and print it if it is new."""
+        if reason != self._reason:
+            self.on_reason(reason)
+            say(reason)
+        self._reason = reason
+
+    async def run(self, listen: str) -> None:
+        """Serve until cancelled."""
+        with suppress(Refused):  # the supervisor reports a port that cannot be opened
+            bound = bind(listen, shared=True)  # so the supervisor can reserve the port while closed connections linger
+            await serve_waiting(bound, lambda: self._reason, 1)
+
+
+def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
+    """Raises Refused (ClusterExists) if the folder has a cluster that no other host can reach. This host would serve
+    other objects than the other hosts do."""
+    with suppress_refused("BadConfig"):  # the supervisor reports a configuration that is not valid
+        if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not speaks_tcp(load(folder / FILE_NAME)):
+            raise Refused(
+                "ClusterExists",
+                f"{folder} has a cluster of its own, which no other host can reach. To join the others, use an empty "
+                "folder. To grow this cluster, start it with `trilith up`, and run `trilith host add`",
+            )
+
+
+def _interrupt(*_: object) -> None:
+    """Handle a signal as Ctrl-C, which trio delivers safely while it runs."""
+    signal.raise_signal(signal.SIGINT)
+
+
+async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
+    """Returns the supervisor's exit code. On cancellation, terminates the supervisor and waits for it to exit."""
+    folder, port, joined = spec.folder, WaitingPort(), trio.Event()
+    async with open_tasks() as nursery:
+        async with open_tasks() as waiting, AsyncExitStack() as marked:
+            if not (folder / FILE_NAME).exists():
+                port.on_reason = marked.enter_context(marked_as_waiting(folder))
+            waiting.start_soon(port.run, join_listen(spec.listen or Shape.listen, Shape.port))
+            peers = Peers(hosts, await _own_name(hosts, port), secret_file)
+            arrival = Arrival(spec, peers, port.report)
+            if (folder / JOINING_FILE).exists() or not (folder / FILE_NAME).exists():
+                nursery.start_soon(arrival.announce, joined)
+                await arrival.obtain_files()
+            waiting.cancel_scope.cancel()
+        if settings is not None:
+            apply_settings(folder, settings)
+        is_joining = (folder / JOINING_FILE).exists()
+        # A host that has joined has the cluster's public URL. The file is applied only when all hosts have joined.
+        line = replace(spec, disks=() if is_joining else spec.disks, public=None, apply_file=None).command()
+        run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
+        supervisor: trio.Process = await nursery.start(run)
+
+        async def take_part() -> None:
+            while not _has_started(folder, supervisor):  # noqa: ASYNC110 - another process
+                await trio.sleep(_POLL_S)
+            if is_joining:
+                await arrival.complete()
+            joined.set()
+            if spec.apply_file:
+                nursery.start_soon(_apply_when_complete, folder, peers, spec.apply_file)
+            await admit_newcomers(folder, peers)
+
+        nursery.start_soon(take_part)
+        code = await supervisor.wait()
+        nursery.cancel_scope.cancel()
+    return code
+
+
+async def _own_name(hosts: str, port: WaitingPort) -> str:
+    """The name of this host in the list. Waits until one of the names is this host. Raises Refused (BadHosts)."""
+
+    def find(names: list[str]) -> str:
+        """A match of the host name wins over a match of an address, because DNS may still have old addresses."""
+        return next(chain(filter(is_named, names), filter(is_this_host, names)), "")
+
+    while not (found := await run_step(find, names := read_hosts(hosts))):
+        port.report(f"none of {', '.join(names)} is this host; trying again, because names may not resolve yet")
+        await trio.sleep(RETRY_S)
+    return found
+
+
+def _has_started(folder: Path, supervisor: trio.Process) -> bool:
+    return supervisor_pid(folder) == supervisor.pid and (live_folder(folder) / ENDPOINTS_FILE).exists()
+
+
+async def _apply_when_complete(folder: Path, peers: Peers, file: str) -> None:
+    """Apply the file once all hosts have joined, because a coding may need their disks."""
+    config = live_config(folder)
+    async with action.connected(config) as (meta, nodes):
+        while True:
+            with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
+                present, removed = await read_known_hosts(config, meta, nodes)
+                if {*peers.names()} <= present | removed:
+                    with suppress_refused("NotApplied"):
+                        await run_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
+                        return
+                    say(f"{file} is not applied; trying again in {RETRY_S_MAX:.0f} s")
+                    await trio.sleep(RETRY_S_MAX)
+            await trio.sleep(RETRY_S)
+
+
+async def _end(process: trio.Process) -> None:
+    process.terminate()

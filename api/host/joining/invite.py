@@ -1,0 +1,197 @@
+"""Lets other hosts join the cluster for a limited time, for `trilith host add` and `trilith host replace`.
+
+The command serves the invitation in its own process, so the port for joining hosts is open only while it runs.
+"""
+
+import os
+import secrets
+import shlex
+import ssl
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import trio
+
+from api.admin.hosts.places import (
+    MemberPlace,
+    describe_survival,
+    find_lost,
+    hosts_of_disks,
+    publish_addresses,
+    read_members,
+    require_own_keys,
+)
+from api.admin.session import operate
+from api.data.nodes import Nodes
+from api.host.first_start import stale_url_advice
+from api.host.joining.exchange import InvitationServer, fingerprint, make_context
+from api.host.joining.invitation import Invitation
+from api.host.joining.leftovers import remove_leftovers
+from api.host.joining.opening import one_machine
+from api.host.joining.protocol import SECRET_BYTES, Token, encode_token
+from api.host.joining.shared_secret import read_secret, shared_token
+from api.host_sync.registration import read_registry, require_authority, rotation_advice
+from api.terminal import say
+from cluster.config import Config, MemberConfig, TcpAddress, address
+from cluster.disk import lock_file
+from cluster.errors import Refused, Unavailable
+from cluster.identity import self_signed
+from cluster.local.hints import program, status
+from cluster.local.hosts import own_host
+from cluster.local.sections import move_member, write_members
+from cluster.local.supervisor import RUN_NAME
+from cluster.ports import host_ports
+from cluster.text import human_seconds
+from metaraft.protocol.addresses import remembered, with_members
+from metaraft.protocol.client import MetaClient
+from metaraft.raft.membership import RESIZE_LEVEL
+
+_LOCK_FILE = "invite.lock"
+
+HOSTS_MIN = 3
+"""The fewest hosts, each with a member, that survive the loss of one."""
+
+
+type Announce = Callable[[str], None]
+"""Gets the command that the new hosts must run. That command has the secret token."""
+
+
+def invite_hosts(
+    config: Config,
+    hosts: int,
+    expires: int,
+    secret_file: Path | None,
+    announce: Announce,
+    *,
+    replace: str | None = None,
+    members: int = 0,
+    force: bool = False,
+) -> str:
+    """Serve an invitation until a number of `hosts` have joined, or until one host has replaced the host `replace`.
+
+    The cluster grows to the number of `members`; 0 means three, where the feature level allows it. Returns a text that
+    says whether the cluster survives the loss of a host. Raises Unavailable (InvitationExpired) after `expires`
+    seconds. Raises Refused if this host cannot invite others (OneMachine, BadSecret, NoAuthority, InvitationOpen).
+    """
+
+    async def serve(meta: MetaClient, nodes: Nodes) -> str:
+        invitation = await new_invitation(
+            config, meta, nodes, hosts=hosts, replace=replace, wanted=members, force=force
+        )
+        with trio.move_on_after(expires) as waiting:
+            token, context = _share(secret, host) if secret else _make_token(config, host, hosts, expires, announce)
+            await InvitationServer(token, context, invitation.respond).listen(invitation.complete)
+        places = await follow(meta, config)
+        if waiting.cancelled_caught:
+            raise Unavailable("InvitationExpired", f"the invitation has expired; {invitation.describe()}")
+        if (lost := invitation.lost) is not None:
+            present = hosts_of_disks(await nodes.space.read(since=trio.current_time())).values()
+            if advice := stale_url_advice(config, lost.addresses.difference(present), own_host(config)):
+                say(advice)
+            say(rotation_advice())
+        return f"{describe_survival(places)}\n{status(config.base)} says when any one host may be lost"
+
+    if not (host := own_host(config)):
+        raise one_machine()
+    secret = None if secret_file is None else read_secret(secret_file)
+    require_authority(config)
+    with only_invitation(config):
+        return operate(config, serve)
+
+
+@contextmanager
+def only_invitation(config: Config) -> Iterator[None]:
+    """Lock out other invitations, because two invitations could choose the same member to move."""
+    (run := Path(config.base, RUN_NAME)).mkdir(mode=0o700, exist_ok=True)
+    try:
+        held = lock_file(run / _LOCK_FILE)
+    except BlockingIOError:
+        raise Refused(
+            "InvitationOpen", "another `trilith host add` runs here; end it, and invite several hosts with --count"
+        ) from None
+    try:
+        yield
+    finally:
+        (run / _LOCK_FILE).unlink()
+        os.close(held)
+
+
+def _make_token(
+    config: Config, host: str, hosts: int, expires: int, announce: Announce
+) -> tuple[Token, ssl.SSLContext]:
+    """Make a new token, and announce the `trilith join` command that contains it."""
+    [port] = host_ports(host, 1, invites=True)
+    certificate, key = self_signed("invitation")
+    secret = secrets.token_bytes(SECRET_BYTES)
+    token = Token(host, port, fingerprint(certificate), secret, int(time.time()) + expires)
+    each = "the new host" if hosts == 1 else f"each of the {hosts} new hosts"
+    say(f"Run this on {each}, within {human_seconds(expires)}:")
+    announce(f"{program()} join {encode_token(token)} {shlex.quote(config.home)}")
+    return token, make_context(certificate, key)
+
+
+def _share(secret: bytes, host: str) -> tuple[Token, ssl.SSLContext]:
+    token, certificate, key = shared_token(secret, host)
+    say(f"hosts with the secret can join at {host} port {token.port}")
+    return token, make_context(certificate, key)
+
+
+async def new_invitation(
+    config: Config,
+    meta: MetaClient,
+    nodes: Nodes,
+    *,
+    replace: str | None,
+    hosts: int = 1,
+    wanted: int = 0,
+    force: bool = False,
+) -> Invitation:
+    """An invitation for the cluster as it is at present. Raises Refused, Unavailable."""
+    members = await follow(meta, config)
+    wanted = await _wanted_members(meta, wanted, len(members))
+    info = await nodes.space.read(since=trio.current_time())
+    await publish_addresses(meta, config, info)
+    info = await nodes.space.read(since=trio.current_time())
+    lost = None if replace is None else find_lost(replace, members, info, nodes.status())
+    if lost is not None:
+        require_own_keys(await read_registry(config, meta), members, lost.addresses)
+    return Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted, force=force)
+
+
+def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
+    """Write the members that were added, removed or moved to cluster.toml, and return the former sections of those that
+    moved. Raises Refused (BadConfig)."""
+    moved, places = [], {member.name: member.address for member in members}
+    for known in write_members(config.base, with_members(config, remembered(config))).member:
+        place = places.get(known.name)
+        if isinstance(place, TcpAddress) and place != address(known.dial or known.listen, config.base):
+            move_member(config.base, known.name, place)
+            moved.append(known)
+    return moved
+
+
+async def follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
+    """Read the members, and bring this host's files in line with them."""
+    members = await read_members(meta, config)
+    follow_members(config, members)
+    for name in await remove_leftovers(config, members):
+        say(f"{name} has moved to another host; its former folder here was deleted")
+    return members
+
+
+async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
+    """The number of members to grow to. Raises Refused (ShapeFixed, LevelTooLow), Unavailable."""
+    if 0 < asked < present:
+        raise Refused("ShapeFixed", f"the cluster has {present} members; `trilith member remove` removes one")
+    # An even number shows that an earlier invitation was to add two members.
+    wanted = asked or max(HOSTS_MIN, present | 1)
+    if wanted > present:
+        try:
+            await meta.require_level(RESIZE_LEVEL, "Adding a member")
+        except Refused:
+            if asked:
+                raise
+            return present
+    return wanted

@@ -1,0 +1,126 @@
+"""Decides whether a host that has started is ready, and otherwise what is missing.
+
+A host serves if its API reaches a leader and a disk. It is ready if the cluster also accepts writes, and all processes
+of this host work. Nodes of other hosts may be down.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from cluster.config import Config
+from cluster.exit_codes import CommandExit
+from cluster.limits import MIB
+from cluster.local.address import address_advice, own_servers
+from cluster.local.endpoints import Missing
+from cluster.local.hints import other_cluster
+
+type Facts = dict[str, Any]
+"""The response to `GET /status`."""
+
+_UNREGISTERED = "disks and the default bucket are not registered yet"
+_UNWRITABLE = ("DriveReadOnly", "DriveHangs")
+_SMALL_BYTES = 32 * MIB  # chosen: a mirror of this size takes a few seconds
+_UNUSABLE = ("failed", "read_only", "new_disk")
+
+
+def left_out(whole: Config) -> dict[str, str]:
+    """Why the members and disks in this folder are not started, if the host has lost their address."""
+    names, advice = [node.name for node in own_servers(whole)[1]], address_advice(whole)
+    return dict.fromkeys(names, f"{', '.join(names)}: not started, because {advice}") if advice else {}
+
+
+def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
+    """What a start should still wait for, or None. A start waits only for things that need neither an operator nor
+    another host."""
+    nodes = _up(facts)
+    if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
+        return f"{', '.join(down)} not up"
+    voters = [member["up"] for member in facts["members"] if not member.get("joining")]
+    if nodes.keys() - own or 2 * sum(voters) <= len(voters):
+        return None
+    if facts["leader"] is None:
+        return "no leader yet"
+    is_refused = any(
+        member.get("refusal") in _UNWRITABLE for member in facts["members"] if member["name"] == facts["leader"]
+    )
+    return None if facts["ready"] or is_refused or nodes.keys() & failed else _UNREGISTERED
+
+
+def may_find_more(facts: Facts, own: Collection[str]) -> bool:
+    """Whether the status lacks a node or a quorum that the API process may merely not have contacted yet."""
+    is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
+    return is_blocked or not all(up or name in own for name, up in _up(facts).items())
+
+
+def lacks_mirrors(facts: Facts, own: Collection[str]) -> bool:
+    """Whether a member of this host is about to write its mirror, and its database is so small that this is quick."""
+    small = (one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_BYTES)
+    mirrors = [one.get("mirror") or {} for one in small]
+    return any(one.get("is_undecided") or one.get("state") == "starting" for one in mirrors)
+
+
+def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Missing | None:
+    """None if the host is ready. `own` names the supervised nodes; `failed` says why nodes of this host do not run."""
+    up = _up(facts)
+    others = [up[name] for name in up if name not in own]
+    nodes = {name: why for name, why in failed.items() if not up.get(name)}  # a member may have moved to another host
+    for disk in facts["chunkds"]:
+        if disk["name"] in own and disk["state"] in _UNUSABLE:
+            nodes[disk["name"]] = f"{disk['name']} has the state {disk['state']}: {disk['reason']}"
+    for member in facts["members"]:
+        if member["name"] in own and member["name"] != facts["leader"] and member.get("refusal") in _UNWRITABLE:
+            nodes[member["name"]] = f"{member['name']}: {member['shortage']}"
+    nodes |= _closed_ports(facts, own)
+    if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
+        return Missing(facts["leader"] is not None, nodes, other_cluster(foreign[0]), False)
+    if facts["leader"] is None:
+        down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
+        cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
+        for one in facts.get("findings", ()):
+            if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
+                cluster += f"\n  {one['text']}: `{one['command']}`"
+    elif facts["state"] == "unavailable":
+        cluster = facts["reasons"][0]
+    else:
+        cluster = "" if facts["ready"] or others else _UNREGISTERED
+    if not nodes and not cluster:
+        return None
+    reads = any(map(_is_read, facts["chunkds"]))
+    serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
+    return Missing(serves, nodes, cluster, _is_forming(facts) or (bool(others) and not (serves and all(others))))
+
+
+def exit_code(found: Missing | None) -> CommandExit:
+    """The exit code of a start. Hosts start one after the other, so a host that only waits for others has succeeded."""
+    if found is None or (found.waits_for_hosts and not found.nodes):
+        return CommandExit.OK
+    return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
+
+
+def describe(found: Missing) -> str:
+    """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
+    heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
+    return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
+
+
+def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
+    return {
+        one["process"]: f"{one['process']} does not listen for other machines: {one['error']}"
+        for one in facts.get("workers", ())
+        if one["process"] in own and one["name"].endswith("_public_port") and one["state"] in ("retrying", "failing")
+    }
+
+
+def _is_read(disk: Facts) -> bool:
+    """Whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
+    has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
+    return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
+
+
+def _is_forming(facts: Facts) -> bool:
+    """Whether the cluster has fewer disks than replicas, as it has until further hosts join the first."""
+    return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
+
+
+def _up(facts: Facts) -> dict[str, bool]:
+    return {node["name"]: node["up"] for kind in ("members", "chunkds") for node in facts[kind]}

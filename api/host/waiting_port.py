@@ -1,0 +1,67 @@
+"""The port of a host that cannot serve yet. The liveness check succeeds, and all other requests get 503 with a reason.
+
+`trilith autojoin` uses it until the host has a cluster, and a takeover uses it during the copy.
+"""
+
+import socket
+import ssl
+from collections.abc import Callable
+from html import escape
+
+import trio
+
+from cluster.containment import contain
+from cluster.limits import KIB
+
+_HEAD_BYTES_MAX = 64 * KIB
+_CONNECTIONS_MAX = 256  # further connections wait in the kernel
+_CONNECTION_S = 10.0
+
+
+async def serve_waiting(
+    bound: socket.socket, reason: Callable[[], str], retry_s: int, tls: ssl.SSLContext | None = None
+) -> None:
+    """Answer on a listening socket until cancelled, and then close it. Clients are asked to retry after `retry_s`."""
+
+    async def serve(plain: trio.SocketStream) -> None:
+        try:
+            with plain.socket, trio.move_on_after(_CONNECTION_S):
+                await answer(plain)
+        except BaseException as error:  # noqa: BLE001 - raises what must pass
+            contain(error, expected=(trio.BrokenResourceError,))
+        free.release()
+
+    async def answer(plain: trio.SocketStream) -> None:
+        stream, head = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain, b""
+        while b"\r\n\r\n" not in head and len(head) < _HEAD_BYTES_MAX and (more := await stream.receive_some()):
+            head += more
+        await stream.send_all(response_to(head, reason(), retry_s))
+        await plain.send_eof()
+        while await plain.receive_some():  # closing with an unread body would reset the connection
+            pass
+
+    free, listener = trio.Semaphore(_CONNECTIONS_MAX), trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+    async with listener, trio.open_nursery() as nursery:
+        while True:
+            await free.acquire()
+            nursery.start_soon(serve, await listener.accept())
+
+
+def response_to(head: bytes, reason: str, retry_s: int) -> bytes:
+    """The whole response to the head of a request. Pure."""
+    method, _, rest = head.partition(b" ")
+    is_signed = b"\nauthorization:" in rest.lower()  # the path of a signed request names an object
+    if method in (b"GET", b"HEAD") and rest.startswith(b"/minio/health/live ") and not is_signed:
+        return b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+    text = escape(reason)
+    kind, body = "application/xml", f"<Error><Code>ServiceUnavailable</Code><Message>{text}</Message></Error>"
+    if b"\r\naccept: text/html" in rest.lower():
+        kind = "text/html"
+        body = f'<!doctype html><meta http-equiv="refresh" content="{retry_s}"><title>Trilith</title><p>{text}.'
+    lines = (
+        "HTTP/1.1 503 Service Unavailable",
+        *(f"content-type: {kind}", f"content-length: {len(body.encode())}", "connection: close"),
+        *("cache-control: no-store", f"retry-after: {retry_s}", "x-error-code: ServiceUnavailable"),
+        f"x-unhealthy: {reason}",
+    )
+    return "\r\n".join((*lines, "", "" if method == b"HEAD" else body)).encode()
