@@ -18,12 +18,12 @@ from cluster.local.hints import program
 from cluster.local.setup import unpack_setup
 from metaraft.protocol.model import Disk
 from metaraft.protocol.originals import version_id
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.newest import rebuild
 from metaraft.recovery.salvage.findings import CLOSING_POLICY, Closed, Lost, Surroundings
 from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import Source
+from metaraft.recovery.sources import MetadataSource
 
 LOSSES_FILE = "losses.txt"
 
@@ -39,13 +39,13 @@ class Losses:
     lines: list[str] = field(default_factory=list)
 
 
-def newest_state(found: Remains, sources: Sequence[Source], setup: bytes, root: str, file: Path) -> Losses:
+def newest_state(found: Remains, sources: Sequence[MetadataSource], setup: bytes, root: str, file: Path) -> Losses:
     """Write a backup file of the newest state, and `LOSSES_FILE` beside it if that state has lost rows. `root` is the
     name of the root user, if it is known. Raises as `salvage`."""
     losses, whole, listing = Losses(), None, file.with_name(LOSSES_FILE)
     with suppress(Corrupt):
         manifest = rebuild(sources, setup, file)
-        whole = Position(manifest.term, manifest.index)
+        whole = LogPosition(manifest.term, manifest.index)
     if whole is not None and all(one.start is not None for one in sources):
         return losses
     with listing.open("w", encoding="utf-8") as target:

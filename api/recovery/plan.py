@@ -26,14 +26,14 @@ from cluster.ports import is_loopback, parse_listen
 from metaraft.mirror.writer import Notes, read_notes
 from metaraft.raft.history import outvoted
 from metaraft.raft.membership import RESIZE_LEVEL, is_batch
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.newest import no_metadata
-from metaraft.recovery.sources import Source
+from metaraft.recovery.sources import MetadataSource
 
 _TIME = "%Y-%m-%d %H:%M:%S UTC"
 
 
-def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
+def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
     """The sources with the `wanted` cluster id or path, or else those of the newest cluster. Clusters that were
     restored from each other share disk ids, and the later one has the higher revisions.
 
@@ -77,9 +77,9 @@ def choose_sources(found: Remains, wanted: str | None) -> list[Source]:
     return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
 
 
-def _of_one_history(sources: list[Source]) -> list[Source]:
+def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
     """Leave out the sources that most others contradict. A higher term or a later time may be that of a fork."""
-    forks, is_decided = outvoted(sources, Source.differs)
+    forks, is_decided = outvoted(sources, MetadataSource.differs)
     if not is_decided:
         ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)
         raise Refused(
@@ -92,18 +92,18 @@ def _of_one_history(sources: list[Source]) -> list[Source]:
     return [one for one in sources if not one.is_fork]
 
 
-def _extends_lost_changes(other: Source, wanted: Source) -> bool:
+def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
     """Whether both mirrors have changes that their members have lost, and `other` has more of the same changes. A
     follower's mirror may end a moment before the leader's. Members that were set back use the same terms and indexes
     again, so the entries themselves are compared."""
     both = other, wanted
     if other.end <= wanted.end or not all(one.mirror and (read_notes(one.path) or Notes()).is_ahead for one in both):
         return False
-    last = deque((entry for entry in wanted.entries(Position()) if is_batch(entry.data)), maxlen=1)
-    return bool(last) and last[0] in other.entries(Position())
+    last = deque((entry for entry in wanted.entries(LogPosition()) if is_batch(entry.data)), maxlen=1)
+    return bool(last) and last[0] in other.entries(LogPosition())
 
 
-def _only_damaged(found: Remains, wanted: str | None) -> list[Source]:
+def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
     """The sources of one cluster, if none of their databases opens: the wanted cluster, or else the disks' owner."""
     owners = [one.cluster_id for one in (*found.disks.values(), found.config, *found.sources) if one and one.cluster_id]
     for one in found.sources:

@@ -50,7 +50,7 @@ from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 from cluster.local.takeover import refuse_unfinished_remains
 from cluster.ports import require_reachable_name
 from metaraft.raft.membership import RESIZE_LEVEL
-from metaraft.recovery.sources import Source, examine, verify_member
+from metaraft.recovery.sources import MetadataSource, examine, verify_member
 
 
 @dataclasses.dataclass(frozen=True)
@@ -283,7 +283,7 @@ def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, r
     )
 
 
-def _verified_voters(found: Remains, sources: Iterable[Source], setup: Setup) -> Voters:
+def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: Setup) -> Voters:
     """A member counts as intact only after all its rows were read."""
     voters = find_voters(found, setup.config)
     if not len(voters.running) < voters.needed <= len(voters.running | voters.intact):
@@ -337,7 +337,7 @@ def _stop_old(findings: Findings) -> None:
     if supervisor_pid(found.folder) is not None:
         say(stop_cluster(found.folder))
     for one in found.sources:
-        if one.kind == "member" and examine(Source("member", one.path)).changes_after(one.end).number:
+        if one.kind == "member" and examine(MetadataSource("member", one.path)).changes_after(one.end).number:
             raise Unavailable("ChangedElsewhere", f"{one.path} has got further changes meanwhile; run this again")
 
 

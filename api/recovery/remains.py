@@ -24,7 +24,7 @@ from cluster.work_folder import is_supervised, live_folder
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, set_aside
 from metaraft.mirror.reader import find_mirrors
-from metaraft.recovery.sources import Source, examine
+from metaraft.recovery.sources import MetadataSource, examine
 from metaraft.rows.lmdb import DATA_FILE
 
 _SET_ASIDE = (
@@ -41,7 +41,7 @@ class Remains:
     folder: Path
     config: Config | None
     disks: dict[Path, FolderFormat] = field(default_factory=dict)
-    sources: list[Source] = field(default_factory=list)
+    sources: list[MetadataSource] = field(default_factory=list)
     unreadable: list[str] = field(default_factory=list)
 
     @property
@@ -91,7 +91,9 @@ def _without_former_paths(config: Config) -> Config:
     return replace(config, member=members, chunkd=tuple(replace(node, directory=node.name) for node in config.chunkd))
 
 
-def find_sources(found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()) -> list[Source]:
+def find_sources(
+    found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()
+) -> list[MetadataSource]:
     """The members in the cluster's folder, on its disks and in `member_dirs`; the mirrors; and these backups."""
     config = found.config
     configured = [] if config is None else [config.path(node.directory) for node in config.member]
@@ -103,9 +105,9 @@ def find_sources(found: Remains, member_dirs: Sequence[Path] = (), backups: Iter
             mirrors += find_mirrors(disk)
         except OSError as error:
             found.unreadable.append(str(error))
-    sources = [Source("member", one) for one in dict.fromkeys(map(Path.resolve, members)) if _is_member(one)]
-    sources += [Source("mirror", one.folder, one) for one in mirrors]
-    return [*map(examine, [*sources, *(Source("backup", file) for file in backups)])]
+    sources = [MetadataSource("member", one) for one in dict.fromkeys(map(Path.resolve, members)) if _is_member(one)]
+    sources += [MetadataSource("mirror", one.folder, one) for one in mirrors]
+    return [*map(examine, [*sources, *(MetadataSource("backup", file) for file in backups)])]
 
 
 def _is_member(folder: Path) -> bool:

@@ -9,8 +9,8 @@ from chunkd.store.layout import FolderFormat
 from cluster.errors import Refused
 from cluster.local.restored import Restored, Snapshot
 from cluster.text import plural
-from metaraft.rebuild.logs import Position
-from metaraft.recovery.sources import Changes, Source
+from metaraft.rebuild.logs import LogPosition
+from metaraft.recovery.sources import Changes, MetadataSource
 from metaraft.storage.database import ORIGIN_INDEX
 
 
@@ -24,11 +24,11 @@ def refuse_newer(found: Remains, cluster_id: str, restored: Snapshot, advice: st
     for owner, sources in grouped(found.sources, lambda one: one.cluster_id).items():
         newest = max(sources, key=lambda one: one.end)
         if owner == restored.cluster_id:
-            changes = _changes(sources, Position(restored.term, restored.index), restored.revision)
+            changes = _changes(sources, LogPosition(restored.term, restored.index), restored.revision)
             times = f"up to {iso_time(newest.time_ms)}, and the recovery up to {iso_time(restored.state_time_ms)}"
             way_out = f"It is complete {times}. {advice}"
         elif owner != cluster_id and any(one.revision > restored.revision for one in sources):
-            changes = _changes(sources, Position(0, ORIGIN_INDEX), restored.revision)
+            changes = _changes(sources, LogPosition(0, ORIGIN_INDEX), restored.revision)
             way_out = (
                 "They were made in another recovery, and two recoveries cannot be merged. Start that cluster, copy "
                 "what you need from it, and stop it. Then add --discard-newer"
@@ -40,7 +40,7 @@ def refuse_newer(found: Remains, cluster_id: str, restored: Snapshot, advice: st
             raise Refused("NewerState", f"{lack}, so nothing was changed. {way_out}")
 
 
-def _changes(sources: Sequence[Source], after: Position, revision: int) -> str:
+def _changes(sources: Sequence[MetadataSource], after: LogPosition, revision: int) -> str:
     """Words for the changes that follow a position; empty if there are none."""
     counted = [(one.changes_after(after), one.end) for one in sources if one.end > after]
     known = max((end for changes, end in counted if changes.is_complete), default=after)

@@ -25,7 +25,7 @@ from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.mirror.writer import Notes, read_notes, write_notes
 from metaraft.raft.history import Landmark
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.inspect import FORMAT_KEY, applied_landmarks, check_cluster, walk_rows
@@ -39,7 +39,7 @@ class DatabaseFacts(msgspec.Struct, frozen=True):
     """`applied` is None if it cannot be read. `is_corrupt`: the `damage` is certain. `has_changed`: the file is not as
     a clean stop has left it. `is_copy`: it was copied while its member ran."""
 
-    applied: Position | None
+    applied: LogPosition | None
     damage: str = ""
     is_corrupt: bool = False
     has_changed: bool = False
@@ -51,7 +51,7 @@ class JournalFacts(msgspec.Struct, frozen=True):
     """The first entry and the last, or the `damage`."""
 
     first_index: int = 0
-    end: Position | None = None
+    end: LogPosition | None = None
     incarnation: str = ""
     damage: str = ""
 
@@ -64,7 +64,7 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
     found = DatabaseFacts(None, is_copy=stamp.stop is None and stamp.has_moved(folder))
     try:
         landmarks = landmarks_in(file, cluster_id)
-        found = replace(found, applied=Position(landmarks[-1].term, landmarks[-1].entry), landmarks=landmarks)
+        found = replace(found, applied=LogPosition(landmarks[-1].term, landmarks[-1].entry), landmarks=landmarks)
         return isolated(partial(_verified, found, folder, stamp, bytes_max), DatabaseFacts)
     except Corrupt as error:
         return replace(found, damage=f"{error.code}: {error.message}", is_corrupt=True)
@@ -117,7 +117,7 @@ def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
         if isinstance(error, OSError) and error.errno in NO_DAMAGE:
             raise
         return JournalFacts(damage=reason_of(error))
-    return JournalFacts(log.first_index, Position(log.last_term, log.next_index - 1), owner.incarnation)
+    return JournalFacts(log.first_index, LogPosition(log.last_term, log.next_index - 1), owner.incarnation)
 
 
 def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> str:
@@ -148,18 +148,18 @@ def _is_left(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
     return (read_notes(mirror.folder) or Notes()).is_ahead or any(is_known)
 
 
-def _end(mirror: Mirror) -> tuple[str, Position]:
+def _end(mirror: Mirror) -> tuple[str, LogPosition]:
     with suppress(Corrupt, OSError):
         header, last = mirror.end()
-        return header.incarnation, Position(last.term, last.index)
-    return "", Position()
+        return header.incarnation, LogPosition(last.term, last.index)
+    return "", LogPosition()
 
 
 def _mirrors_of_host(config: Config) -> list[Mirror]:
     return [one for disk in local_nodes_only(config).chunkd for one in mirrors_on(config, disk)]
 
 
-def mirror_ends(config: Config) -> dict[str, Position]:
+def mirror_ends(config: Config) -> dict[str, LogPosition]:
     """The last entry that a mirror has, by the incarnation of its member."""
     return dict(sorted(map(_end, _mirrors_of_host(config))))
 

@@ -15,7 +15,7 @@ from cluster.config import Config
 from cluster.disk import Disk, sync_directory
 from metaraft.journal.journal import Journal
 from metaraft.journal.segments import SUFFIX
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.server import crash_marker
 from metaraft.snapshot.install import MARKER_FILE
@@ -24,7 +24,7 @@ from metaraft.storage import quarantine, stamp
 DRAFT, READY = "mending", "mended"
 
 
-def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end: Position, term: int) -> None:
+def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end: LogPosition, term: int) -> None:
     """Create a journal that begins at `end`. An empty entry of a new `term` follows, as after an election, so that no
     older log can replace what the database has applied."""
     folder = draft / "journal"

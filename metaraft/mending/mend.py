@@ -22,7 +22,7 @@ from metaraft.mending.remains import Built, Candidate, Database, Remains, undeci
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended
 from metaraft.raft.history import outvoted
-from metaraft.rebuild.logs import Log, Position, Trace, join
+from metaraft.rebuild.logs import Log, LogPosition, Trace, join
 from metaraft.rebuild.routes import Route
 from metaraft.storage.database import ORIGIN_INDEX
 from metaraft.storage.quarantine import is_quarantined
@@ -48,7 +48,7 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
     is_copy = any(one.database.is_copy for one in members)
     found = [one for one in remains.candidates() if _is_acceptable(one, remains, members, is_copy=is_copy)]
     if only_extends:
-        found = [one for one in found if join(remains.stretches, first.journal.end or one.route.end, one.route.end)]
+        found = [one for one in found if join(remains.spans, first.journal.end or one.route.end, one.route.end)]
         if not found:
             return
     with _drafts(members, cause):
@@ -57,7 +57,7 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
         present = built.membership.voters & {one.node.slot for one in members}
         if len(present) < built.membership.majority or assigned.keys() - local_slots(config, built.membership):
             raise Corrupt("NotMended", f"{cause}; the metadata names further members, which may have gone on")
-        mended = Mended(_now_ms(), cause, best.sources, _doubt(route, built, remains, members), is_copy)
+        mended = Mended(_now_ms(), cause, best.sources, _missing_changes(route, built, remains, members), is_copy)
         incarnations = {slot: one.incarnation for slot, one in assigned.items()}
         current = [
             one
@@ -75,7 +75,7 @@ def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extend
 
 def rewrite_database(config: Config, member: Examined, cause: str) -> None:
     """Write the valid rows of a member's database into a new file. Its journal stays. Raises as `mend`."""
-    start = member.database.applied or Position()
+    start = member.database.applied or LogPosition()
     own = Candidate(Database("the rows of its database", start, database_of(member.folder)), Route(start, (), start))
     with _drafts([member], cause):
         _build_best(Remains(config), [own], member.folder, cause)
@@ -84,7 +84,7 @@ def rewrite_database(config: Config, member: Examined, cause: str) -> None:
 
 def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[Examined]]:
     """Also returns the members that are not from a fork."""
-    remains, is_lone = Remains(config, [Database("", Position())]), len(members) == 1
+    remains, is_lone = Remains(config, [Database("", LogPosition())]), len(members) == 1
     names = {one.node.slot: "its {}" if is_lone else f"the {{}} of {one.node.name}" for one in members}
     traces = {one.node.slot: _trace(config, one, names[one.node.slot], is_lone=is_lone) for one in members}
     forks, is_decided = outvoted([*traces], lambda one, other: traces[one].differs(traces[other]))
@@ -105,20 +105,20 @@ def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[
 def _trace(config: Config, member: Examined, name: str, *, is_lone: bool) -> Trace:
     """A lone member commits all that its journal has."""
     (log := Log(name.format("journal"), config.cluster_id)).read_journal(member.folder / "journal")
-    committed = None if is_lone and not member.journal.damage else member.database.applied or Position()
+    committed = None if is_lone and not member.journal.damage else member.database.applied or LogPosition()
     return Trace([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
-def _lacking(end: Position, remains: Remains, members: Sequence[Examined]) -> int:
+def _lacking(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> int:
     """How many later entries the files are known to have had."""
-    known = [one.entry for one in (*remains.committed, *(one.end for one in remains.stretches)) if one > end]
+    known = [one.entry for one in (*remains.committed, *(one.end for one in remains.spans)) if one > end]
     if len(members) == 1:
         stop = read_stamp(members[0].folder).stop
         known += (remains.journals[members[0].node.slot].last_index, stop.last_index if stop else 0)
     return max([end.entry, *known]) - end.entry
 
 
-def _is_proven(end: Position, remains: Remains, members: Sequence[Examined]) -> bool:
+def _is_proven(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> bool:
     """Whether the files show that nothing was acknowledged after `end`; in a copy, before the copy began."""
     if len(members) > 1 or members[0].database.is_copy:
         return 2 * sum(log.has_end for log in remains.journals.values()) > len(members)
@@ -134,7 +134,8 @@ def _is_acceptable(candidate: Candidate, remains: Remains, members: Sequence[Exa
     return is_newest or is_copy or not database.is_mirror
 
 
-def _doubt(route: Route, built: Built, remains: Remains, members: Sequence[Examined]) -> str:
+def _missing_changes(route: Route, built: Built, remains: Remains, members: Sequence[Examined]) -> str:
+    """A sentence on the changes that the new state lacks or may lack; empty if it is proven to be complete."""
     last = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(built.state_time_ms / 1000))
     if lacking := _lacking(route.end, remains, members):
         return f"it has the changes up to {last}, and lacks at least {lacking:,} of the log entries after them"
@@ -143,10 +144,10 @@ def _doubt(route: Route, built: Built, remains: Remains, members: Sequence[Exami
     return ""
 
 
-def _is_whole(journal: JournalFacts, remains: Remains, slot: int, end: Position) -> bool:
+def _is_whole(journal: JournalFacts, remains: Remains, slot: int, end: LogPosition) -> bool:
     """Whether a journal ends at `end`, and each of its entries is valid. Keeping it lets the mirror continue."""
-    first = Position(0, journal.first_index)
-    return journal.end == end and join(remains.journals[slot].stretches, first, end) is not None
+    first = LogPosition(0, journal.first_index)
+    return journal.end == end and join(remains.journals[slot].spans, first, end) is not None
 
 
 def _build_best(remains: Remains, found: Sequence[Candidate], folder: Path, cause: str) -> tuple[Candidate, Built]:

@@ -22,7 +22,7 @@ from metaraft.mirror.reader import Mirror
 from metaraft.raft.history import outvoted
 from metaraft.raft.membership import Membership
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Log, Position, SegmentFile, Stretch, Trace
+from metaraft.rebuild.logs import EntrySpan, Log, LogPosition, SegmentFile, Trace
 from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
@@ -34,7 +34,7 @@ class Database(NamedTuple):
     """A file with the rows at `start`, which `source` names for the operator. Without a file, the first rows."""
 
     source: str
-    start: Position
+    start: LogPosition
     file: Path | None = None
     is_mirror: bool = False
 
@@ -47,7 +47,7 @@ class Candidate(NamedTuple):
 
     @property
     def sources(self) -> tuple[str, ...]:
-        logs = (one.stretch.source for one in self.route.pieces)
+        logs = (one.span.source for one in self.route.pieces)
         return (*filter(None, dict.fromkeys([self.database.source, *logs])),)
 
 
@@ -67,12 +67,12 @@ class Remains:
     databases: list[Database] = field(default_factory=list)
     journals: dict[int, Log] = field(default_factory=dict)
     mirrors: list[Log] = field(default_factory=list)
-    committed: list[Position] = field(default_factory=list)
+    committed: list[LogPosition] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
 
     @property
-    def stretches(self) -> list[Stretch]:
-        return [one for log in (*self.journals.values(), *self.mirrors) for one in log.stretches]
+    def spans(self) -> list[EntrySpan]:
+        return [one for log in (*self.journals.values(), *self.mirrors) for one in log.spans]
 
     @property
     def term(self) -> int:
@@ -115,17 +115,17 @@ class Remains:
 
     def _add_mirror(self, mirror: Mirror, log: Log) -> None:
         self.mirrors.append(log)
-        self.committed += [one.end for one in log.stretches]
+        self.committed += [one.end for one in log.spans]
         try:
             base = read_manifest(mirror.base)
-            self.committed.append(start := Position(base.term, base.index))
+            self.committed.append(start := LogPosition(base.term, base.index))
             self.databases.append(Database(log.source, start, mirror.base, is_mirror=True))
         except (TrilithError, OSError) as error:
             self.faults.append(f"{log.source}: {reason_of(error)}")
 
     def candidates(self) -> list[Candidate]:
         """One for each database; the best first."""
-        found = (Candidate(one, furthest(self.stretches, one.start)) for one in self.databases)
+        found = (Candidate(one, furthest(self.spans, one.start)) for one in self.databases)
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
     def build(self, candidate: Candidate, store: Path) -> Built | None:

@@ -42,7 +42,7 @@ from metaraft.mirror.drive import HANG_S
 from metaraft.protocol.addresses import local_slots, remembered, with_members
 from metaraft.protocol.messages import Mended
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.quarantine import is_quarantined, quarantine, quarantine_reason
 from metaraft.storage.stamp import Stop, database_of, digest_of, inode_of, read_stamp, write_stamp
@@ -118,19 +118,19 @@ def _mend_alone(config: Config, node: MemberConfig, folder: Path) -> None:
     if cause := _COPIED if database.is_copy else damage or _CHANGED * database.has_changed:
         with _unless_unwritable(config, folder, damage):
             mend(config, [member], cause)
-    elif _look_at_mirrors(config) > (journal.end or Position()):
+    elif _look_at_mirrors(config) > (journal.end or LogPosition()):
         with _unless_unwritable(config, folder, cause := "its journal lacks entries that its mirror has"):
             mend(config, [member], cause, only_extends=True)
 
 
-def _look_at_mirrors(config: Config) -> Position:
-    def look() -> Position:
+def _look_at_mirrors(config: Config) -> LogPosition:
+    def look() -> LogPosition:
         verify_small_mirrors(config)
-        return max(mirror_ends(config).values(), default=Position())
+        return max(mirror_ends(config).values(), default=LogPosition())
 
     with suppress(TrilithError, OSError):  # the running member reports a mirror that is ahead
-        return isolated(look, Position, LOOK_S)
-    return Position()
+        return isolated(look, LogPosition, LOOK_S)
+    return LogPosition()
 
 
 def _check_among_others(config: Config, node: MemberConfig, folder: Path) -> None:
@@ -251,7 +251,7 @@ def _why_together(config: Config, nodes: tuple[MemberConfig, ...]) -> str:
     if any(one.database.is_copy for one in members):
         return _COPIED
     mirrored = mirror_ends(config)
-    committed = max([*mirrored.values(), *(one.database.applied or Position() for one in members)])
+    committed = max([*mirrored.values(), *(one.database.applied or LogPosition() for one in members)])
     ends = {one.journal.incarnation: one.journal.end for one in members if one.journal.end is not None}
     is_forgotten = 2 * sum(end < committed for end in ends.values()) > len(nodes)
     if is_forgotten or any(end < mirrored.get(incarnation, end) for incarnation, end in ends.items()):

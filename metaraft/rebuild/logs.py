@@ -22,7 +22,7 @@ _BLOCK_BYTES = 4 * KIB
 _MARKED_ENTRIES = 1024
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """A log entry. The log that ends at the highest position has all committed entries of the others (Raft, 5.4.1).
     The highest revision would not do: a deposed leader may have many entries that were never committed."""
 
@@ -38,7 +38,7 @@ class SegmentFile(NamedTuple):
 
 
 @dataclass(slots=True)
-class Stretch:
+class EntrySpan:
     """The valid entries `first` to `last` of one term in one segment. `positions` has the place of every 1,024th entry.
     `source` names the log for the operator. `previous` is the term of the entry before them, if the log shows it."""
 
@@ -52,10 +52,10 @@ class Stretch:
     previous: int | None
 
     @property
-    def end(self) -> Position:
-        return Position(self.term, self.last)
+    def end(self) -> LogPosition:
+        return LogPosition(self.term, self.last)
 
-    def has(self, position: Position) -> bool:
+    def has(self, position: LogPosition) -> bool:
         return self.term == position.term and self.first <= position.entry <= self.last
 
     def entries(self, first: int, last: int) -> Iterator[Entry]:
@@ -70,9 +70,9 @@ class Stretch:
 
 
 class Piece(NamedTuple):
-    """The entries `first` to `last` of a stretch."""
+    """The entries `first` to `last` of a span."""
 
-    stretch: Stretch
+    span: EntrySpan
     first: int
     last: int
 
@@ -84,7 +84,7 @@ class Log:
 
     source: str
     cluster_id: str
-    stretches: list[Stretch] = field(default_factory=list)
+    spans: list[EntrySpan] = field(default_factory=list)
     incarnation: str = ""
     term: int = 0
     last_index: int = 0
@@ -107,61 +107,61 @@ class Log:
                 self._read_records(file, header, read, size)
 
     def _read_records(self, file: SegmentFile, header: Header, read: Read, size: int) -> None:
-        end, stretch, has_end = HEADER_BYTES, None, True
+        end, span, has_end = HEADER_BYTES, None, True
         previous = header.previous_runs[-1].term if header.previous_runs else None
         for record in _valid_records(header, read, size):
             if record.position != end:
-                stretch, previous, has_end = None, None, False
+                span, previous, has_end = None, None, False
             end, self.term = record.end, max(self.term, record.term)
             if record.kind == RecordKind.ENTRY:
-                if stretch is None or stretch.end != (record.term, record.index - 1):
-                    stretch = Stretch(self.source, file, header, [], record.term, record.index, 0, previous)
-                    self.stretches.append(stretch)
-                if (record.index - stretch.first) % _MARKED_ENTRIES == 0:
-                    stretch.positions.append(record.position)
-                stretch.last = self.last_index = record.index
+                if span is None or span.end != (record.term, record.index - 1):
+                    span = EntrySpan(self.source, file, header, [], record.term, record.index, 0, previous)
+                    self.spans.append(span)
+                if (record.index - span.first) % _MARKED_ENTRIES == 0:
+                    span.positions.append(record.position)
+                span.last = self.last_index = record.index
                 previous, has_end = record.term, True
             elif record.kind == RecordKind.RESET:
-                stretch, previous, self.last_index = None, record.term, record.index
+                span, previous, self.last_index = None, record.term, record.index
             elif record.kind == RecordKind.TRUNCATE:
-                stretch, previous = None, self._truncate(file, record.index)
+                span, previous = None, self._truncate(file, record.index)
             elif record.kind == RecordKind.SEAL:
                 has_end = False
         self.has_end = has_end and end > HEADER_BYTES and read(RECORD_BYTES, end) == bytes(RECORD_BYTES)
 
     def _truncate(self, file: SegmentFile, index: int) -> int | None:
         """Forget the entries from `index` on, and return the term of the one before them."""
-        self.stretches = [one for one in self.stretches if one.first < index]
+        self.spans = [one for one in self.spans if one.first < index]
         self.last_index = index - 1
-        for one in self.stretches:
+        for one in self.spans:
             one.last = min(one.last, index - 1)
-        return next((one.term for one in self.stretches[-1:] if (one.file, one.last) == (file, index - 1)), None)
+        return next((one.term for one in self.spans[-1:] if (one.file, one.last) == (file, index - 1)), None)
 
-    def entries(self, since: Position) -> Iterator[Entry]:
-        """All valid entries after a position, with any holes between them. Raises as `Stretch.entries`."""
-        for one in self.stretches:
+    def entries(self, since: LogPosition) -> Iterator[Entry]:
+        """All valid entries after a position, with any holes between them. Raises as `EntrySpan.entries`."""
+        for one in self.spans:
             if one.end > since:
                 yield from one.entries(
                     max(one.first, since.entry + 1) if one.term == since.term else one.first, one.last
                 )
 
-    def landmarks(self, committed: Position | None = None) -> list[Landmark]:
+    def landmarks(self, committed: LogPosition | None = None) -> list[Landmark]:
         """Where each term begins and ends, up to a committed entry; by default up to the last entry. Entries before a
-        hole or a snapshot are left out, because they may never have been committed. Raises as `Stretch.entries`."""
-        at = committed or max((one.end for one in self.stretches), default=Position())
+        hole or a snapshot are left out, because they may never have been committed. Raises as `EntrySpan.entries`."""
+        at = committed or max((one.end for one in self.spans), default=LogPosition())
         found, starts = list[Landmark](), dict[int, Piece]()
-        for one in reversed(self.stretches):
+        for one in reversed(self.spans):
             if one.has(at):
                 found.append(Landmark(at.entry, at.term))
                 starts[at.term] = Piece(one, one.first, min(one.first + 1, at.entry))  # a term starts without data
-                at = Position(-1 if one.previous is None else one.previous, one.first - 1)
+                at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
         return found + [landmark_of(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
     def contradicts(self, other: "Log") -> bool:
         """Whether it has other content for the last entries of another log. A member that was set back, and has gone on
-        from there, uses indexes and terms a second time. Raises as `Stretch.entries`."""
-        last_of_terms = {one.term: one for one in other.stretches}.values()
-        pairs = ((own, its) for its in last_of_terms for own in self.stretches if own.term == its.term)
+        from there, uses indexes and terms a second time. Raises as `EntrySpan.entries`."""
+        last_of_terms = {one.term: one for one in other.spans}.values()
+        pairs = ((own, its) for its in last_of_terms for own in self.spans if own.term == its.term)
         return any(
             [*own.entries(last, last)] != [*its.entries(last, last)]
             for own, its in pairs
@@ -176,7 +176,7 @@ class Trace(NamedTuple):
     log: Log
 
     def differs(self, other: "Trace") -> bool:
-        """Whether one of both is from a fork of the other. Raises as `Stretch.entries`."""
+        """Whether one of both is from a fork of the other. Raises as `EntrySpan.entries`."""
         if contradict(self.committed, other.committed) or self.log.contradicts(other.log):
             return True
         return self._has_other_data(other) or other._has_other_data(self)
@@ -184,34 +184,34 @@ class Trace(NamedTuple):
     def _has_other_data(self, other: "Trace") -> bool:
         """Whether this log has the index and the term of another's landmark, with other data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):
-            for stretch in (each for each in self.log.stretches if each.has(Position(one.term, one.entry))):
-                return contradict([one, *map(landmark_of, stretch.entries(one.entry, one.entry))])
+            for span in (each for each in self.log.spans if each.has(LogPosition(one.term, one.entry))):
+                return contradict([one, *map(landmark_of, span.entries(one.entry, one.entry))])
         return False
 
 
-def join(stretches: Sequence[Stretch], start: Position, end: Position) -> list[Piece] | None:
+def join(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> list[Piece] | None:
     """The entries that lead from one position to another; None if some are missing. Pure."""
     pieces, at = [], end
     while at.entry > start.entry:
-        having = (one for one in stretches if one.has(at))
-        if (stretch := min(having, key=lambda one: (one.first, one.previous is None), default=None)) is None:
+        having = (one for one in spans if one.has(at))
+        if (span := min(having, key=lambda one: (one.first, one.previous is None), default=None)) is None:
             return None
-        first = max(stretch.first, start.entry + 1)
-        term = stretch.term if first > stretch.first else _term_before(stretch, stretches, start)
+        first = max(span.first, start.entry + 1)
+        term = span.term if first > span.first else _term_before(span, spans, start)
         if term is None:
             return None
-        pieces.append(Piece(stretch, first, at.entry))
-        at = Position(term, first - 1)
+        pieces.append(Piece(span, first, at.entry))
+        at = LogPosition(term, first - 1)
     return pieces[::-1] if start in (at, (0, at.entry)) else None  # databases of the first release have no term
 
 
-def _term_before(stretch: Stretch, stretches: Sequence[Stretch], start: Position) -> int | None:
-    if stretch.previous is not None:
-        return stretch.previous
-    if (index := stretch.first - 1) == start.entry:
-        return start.term if start.term <= stretch.term else None
-    terms = {one.term for one in stretches if one.first <= index <= one.last and one.term <= stretch.term}
-    return max(terms) if stretch.term in terms or len(terms) == 1 else None
+def _term_before(span: EntrySpan, spans: Sequence[EntrySpan], start: LogPosition) -> int | None:
+    if span.previous is not None:
+        return span.previous
+    if (index := span.first - 1) == start.entry:
+        return start.term if start.term <= span.term else None
+    terms = {one.term for one in spans if one.first <= index <= one.last and one.term <= span.term}
+    return max(terms) if span.term in terms or len(terms) == 1 else None
 
 
 def _valid_records(header: Header, read: Read, size: int) -> Iterator[Record]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from metaraft.raft.log import Entry
-from metaraft.rebuild.logs import Piece, Position, Stretch, join
+from metaraft.rebuild.logs import EntrySpan, LogPosition, Piece, join
 from metaraft.rows.lmdb import checked_rows, errors, open_environment
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
@@ -22,24 +22,24 @@ _ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # in one transaction (chosen: an 
 class Route(NamedTuple):
     """The entries that lead from `start` to `end`. Of two routes, the better one has the higher `rank`."""
 
-    start: Position
+    start: LogPosition
     pieces: Sequence[Piece]
-    end: Position
+    end: LogPosition
 
     @property
-    def rank(self) -> tuple[Position, Position]:
+    def rank(self) -> tuple[LogPosition, LogPosition]:
         return self.end, self.start
 
     def entries(self) -> Iterator[Entry]:
-        """Raises as `Stretch.entries`."""
-        for stretch, first, last in self.pieces:
-            yield from stretch.entries(first, last)
+        """Raises as `EntrySpan.entries`."""
+        for span, first, last in self.pieces:
+            yield from span.entries(first, last)
 
 
-def furthest(stretches: Sequence[Stretch], start: Position) -> Route:
+def furthest(spans: Sequence[EntrySpan], start: LogPosition) -> Route:
     """The route to the highest position that can be reached. Damage before `start` does not matter. Pure."""
-    for end in sorted({one.end for one in stretches if one.end > start}, reverse=True):
-        if (pieces := join(stretches, start, end)) is not None:
+    for end in sorted({one.end for one in spans if one.end > start}, reverse=True):
+        if (pieces := join(spans, start, end)) is not None:
             return Route(start, pieces, end)
     return Route(start, (), start)
 

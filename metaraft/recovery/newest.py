@@ -18,16 +18,16 @@ from cluster.limits import MIB, Limits
 from metaraft.backup.backup_file import Manifest, encode_setup, finish
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE
-from metaraft.rebuild.logs import Position, Stretch
+from metaraft.rebuild.logs import EntrySpan, LogPosition
 from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
-from metaraft.recovery.sources import Source, attempt
+from metaraft.recovery.sources import MetadataSource, attempt
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from trilith import __version__
 
 
-def rebuild(sources: Sequence[Source], setup: bytes, file: Path) -> Manifest:
+def rebuild(sources: Sequence[MetadataSource], setup: bytes, file: Path) -> Manifest:
     """Write and verify the file. A source whose database proves unusable gets the reason as its `damage`. Raises
     Corrupt (NoMetadata), and as `attempt`."""
     work = file.with_name(f"{file.name}.store")
@@ -45,12 +45,12 @@ def rebuild(sources: Sequence[Source], setup: bytes, file: Path) -> Manifest:
     raise no_metadata(sources)
 
 
-def no_metadata(sources: Iterable[Source]) -> Corrupt:
+def no_metadata(sources: Iterable[MetadataSource]) -> Corrupt:
     reasons = "; ".join(f"{one.path}: {one.damage}" for one in sources)
     return Corrupt("NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or give --backup")
 
 
-def agreeing(sources: Sequence[Source], preferred: Source) -> list[Stretch]:
+def agreeing(sources: Sequence[MetadataSource], preferred: MetadataSource) -> list[EntrySpan]:
     """The log of the `preferred` source, and each further log that contradicts no chosen log, the newest first."""
     logs = [preferred.log]
     try:
@@ -61,7 +61,7 @@ def agreeing(sources: Sequence[Source], preferred: Source) -> list[Stretch]:
         if not _drop_unreadable(sources):
             raise
         return agreeing(sources, preferred)
-    return [stretch for log in logs for stretch in log.stretches]
+    return [span for log in logs for span in log.spans]
 
 
 def entries_of(route: Route) -> Iterator[Entry]:
@@ -69,7 +69,7 @@ def entries_of(route: Route) -> Iterator[Entry]:
     return (Entry(one.index, one.term, b"") if one.data[:1] == CHANGE else one for one in route.entries())
 
 
-def seal_backup(file: Path, size: int, cluster_id: str, reached: Position, set_hash: str, setup: bytes) -> Manifest:
+def seal_backup(file: Path, size: int, cluster_id: str, reached: LogPosition, set_hash: str, setup: bytes) -> Manifest:
     """Turn the closed database in the first `size` bytes of a file into a backup file. Raises as `finish`."""
     os.truncate(file, size)
     hasher = blake3()
@@ -82,11 +82,11 @@ def seal_backup(file: Path, size: int, cluster_id: str, reached: Position, set_h
     return finish(file, snapshot, __version__)
 
 
-def _drop_unreadable(sources: Sequence[Source]) -> int:
+def _drop_unreadable(sources: Sequence[MetadataSource]) -> int:
     return sum(one.drop_unreadable() for one in sources)
 
 
-def _replay(source: Source, route: Route, setup: bytes, work: Path) -> Manifest:
+def _replay(source: MetadataSource, route: Route, setup: bytes, work: Path) -> Manifest:
     limits = Limits(map_bytes=max(Limits().map_bytes, 2 * source.database.stat().st_size))
     copy_rows(source.database, work, limits.map_bytes)
     with closing(Store.open(work, cluster_id=source.cluster_id, limits=limits)) as store:

@@ -20,7 +20,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_setup
 from metaraft.journal.records import HEADER_BYTES, Header, decode_header
 from metaraft.journal.segments import Owner, read_owner, replay_all
-from metaraft.mirror.reader import Mirror
+from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam.commands import ReportKeyUse
@@ -29,7 +29,7 @@ from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Log, Position, SegmentFile, Trace, join
+from metaraft.rebuild.logs import Log, LogPosition, SegmentFile, Trace, join
 from metaraft.rebuild.routes import furthest
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, errors, open_file
 from metaraft.rows.lookups import disks_of, state_of
@@ -70,7 +70,7 @@ class Changes(NamedTuple):
 
 
 @dataclass
-class Source:
+class MetadataSource:
     """`examine` fills in all but the first three fields. `start` and `revision` are those of the database, and `start`
     is None if that is unusable. `end` and `time_ms` are those of the last valid entry."""
 
@@ -79,9 +79,9 @@ class Source:
     mirror: Mirror | None = None
     owner: Owner | None = None
     cluster_id: str = ""
-    start: Position | None = None
+    start: LogPosition | None = None
     revision: int = 0
-    end: Position = field(default_factory=Position)
+    end: LogPosition = field(default_factory=LogPosition)
     time_ms: int = 0
     disk_ids: frozenset[str] = frozenset()
     members: Membership = field(default_factory=lambda: NO_MEMBERS)
@@ -104,18 +104,16 @@ class Source:
             return self.mirror.setup() if self.mirror else read_setup(self.path)
         return b""
 
-    def entries(self, since: Position) -> Iterator[Entry]:
+    def entries(self, since: LogPosition) -> Iterator[Entry]:
         """The valid entries after a position. If a file has changed since `examine`, that is noted in `damage`."""
         return self._noting_damage(self.log.entries(since))
 
     def own_entries(self) -> Iterator[Entry]:
         """The entries after the database. Unless the source is damaged, those after a hole were never synced."""
-        start = self.start or Position()
-        return (
-            self.entries(start) if self.damage else self._noting_damage(furthest(self.log.stretches, start).entries())
-        )
+        start = self.start or LogPosition()
+        return self.entries(start) if self.damage else self._noting_damage(furthest(self.log.spans, start).entries())
 
-    def differs(self, other: "Source") -> bool:
+    def differs(self, other: "MetadataSource") -> bool:
         """Whether one of both is from a fork of the other. What cannot be read again proves nothing."""
         with suppress(Corrupt, OSError):
             return self._trace().differs(other._trace())
@@ -123,18 +121,18 @@ class Source:
 
     def _trace(self) -> Trace:
         """A journal may end with entries that were never committed. A mirror has no such entries."""
-        committed = None if self.mirror else self.start or Position()
+        committed = None if self.mirror else self.start or LogPosition()
         return Trace([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
     def drop_unreadable(self) -> bool:
         """Forget the entries that cannot be read again, as on a failing drive. Returns whether there were any."""
-        before = self.log.stretches
-        self.log.stretches = [
+        before = self.log.spans
+        self.log.spans = [
             one
             for one in before
             if sum(1 for _ in self._noting_damage(one.entries(one.first, one.last))) > one.last - one.first
         ]
-        return len(self.log.stretches) < len(before)
+        return len(self.log.spans) < len(before)
 
     def _noting_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
         try:
@@ -142,20 +140,20 @@ class Source:
         except (Corrupt, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def changes_after(self, position: Position) -> Changes:
+    def changes_after(self, position: LogPosition) -> Changes:
         """The commands of clients and operators that follow a position."""
         number, names = 0, list[str]()
         for entry in self.entries(position):
             if is_batch(entry.data):
                 found = [*filter(None, map(_name_of_change, _decode_batch(entry.data).envelopes))]
                 number, names = number + len(found), [*names, *found][:_NAMES_MAX]
-        first = min((Position(one.term, one.first) for one in self.log.stretches), default=self.end)
-        return Changes(number, names, first <= position or join(self.log.stretches, position, self.end) is not None)
+        first = min((LogPosition(one.term, one.first) for one in self.log.spans), default=self.end)
+        return Changes(number, names, first <= position or join(self.log.spans, position, self.end) is not None)
 
 
 class _DatabaseFacts(msgspec.Struct):
     cluster_id: str
-    start: Position
+    start: LogPosition
     revision: int
     time_ms: int
     disk_ids: frozenset[str]
@@ -163,7 +161,7 @@ class _DatabaseFacts(msgspec.Struct):
     landmarks: tuple[Landmark, ...]
 
 
-def examine(source: Source) -> Source:
+def examine(source: MetadataSource) -> MetadataSource:
     """Find out how far a source reaches. Reads its log, but only a few rows."""
     if isinstance(found := attempt(partial(_read_database, source), _DatabaseFacts), str):
         source.damage = found
@@ -180,7 +178,7 @@ def examine(source: Source) -> Source:
     source.cluster_id = source.cluster_id or source.log.cluster_id
     batch = b""
     for entry in source.own_entries():
-        source.end = max(source.end, Position(entry.term, entry.index))
+        source.end = max(source.end, LogPosition(entry.term, entry.index))
         batch = entry.data if is_batch(entry.data) else batch
         if entry.data[:1] == CHANGE and source.members != NO_MEMBERS:
             source.members = source.members.changed(decode_change(entry.data), entry.index)
@@ -189,14 +187,23 @@ def examine(source: Source) -> Source:
     return source
 
 
-def verify_member(source: Source) -> None:
+def sources_in(folder: Path) -> list[MetadataSource]:
+    """The members and mirrors in one folder of a server, examined. What cannot be listed is left out."""
+    found = [MetadataSource("member", one) for one in folder.glob("meta-*") if not one.suffix]
+    for disk in (folder, *folder.glob("chunk-*")):
+        with suppress(OSError):
+            found += [MetadataSource("mirror", one.folder, one) for one in find_mirrors(disk)]
+    return [*map(examine, found)]
+
+
+def verify_member(source: MetadataSource) -> None:
     """Note as damage what keeps an examined member from starting or serving. Reads all its rows."""
     if (start := source.start) is None:
         return
     if reason := attempt(partial(_verify_database, source.database), str):
         source.start, source.damage = None, reason
     elif start.entry and not (source.path / MARKER_FILE).exists():
-        has_start = any(one.first - 1 <= start.entry <= one.last for one in source.log.stretches)
+        has_start = any(one.first - 1 <= start.entry <= one.last for one in source.log.spans)
         if not has_start and source.log.last_index != start.entry:
             source.damage = source.damage or f"its journal does not continue its database at entry {start.entry}"
 
@@ -214,7 +221,7 @@ def _verify_database(database: Path) -> str:
     return ""
 
 
-def _read_journal(source: Source) -> None:
+def _read_journal(source: MetadataSource) -> None:
     """Raises Corrupt (JournalRot) for damage that would stop the member, or that lies after its database."""
     disk, folder = ReadingDisk(), source.path / "journal"
     source.log.read_journal(folder)
@@ -222,11 +229,11 @@ def _read_journal(source: Source) -> None:
     if source.owner is None:
         raise Corrupt("JournalRot", f"{folder} has no valid journal")
     last = replay_all(disk, folder, source.owner, skim=True).index.next_index - 1
-    if source.start is not None and (reached := furthest(source.log.stretches, source.start).end.entry) < last:
+    if source.start is not None and (reached := furthest(source.log.spans, source.start).end.entry) < last:
         raise Corrupt("JournalRot", f"{folder} has an invalid record or a gap after entry {reached}")
 
 
-def _read_mirror(source: Source, mirror: Mirror) -> None:
+def _read_mirror(source: MetadataSource, mirror: Mirror) -> None:
     """Raises as `Mirror.entries`."""
     source.log.read(place := SegmentFile(*mirror.log_place()))
     if not source.log.incarnation:  # the base does not say where the entries begin
@@ -237,11 +244,11 @@ def _read_mirror(source: Source, mirror: Mirror) -> None:
                     source.log.read(SegmentFile(place.path, offset))
                     break
     base = read_manifest(mirror.base)
-    source.end = Position(base.term, base.index)
+    source.end = LogPosition(base.term, base.index)
     deque(mirror.entries(), maxlen=0)
 
 
-def _read_database(source: Source) -> _DatabaseFacts:
+def _read_database(source: MetadataSource) -> _DatabaseFacts:
     if source.kind == "member":
         refuse_quarantined(source.path / "store")
     else:
@@ -250,7 +257,7 @@ def _read_database(source: Source) -> _DatabaseFacts:
         stored = read_stored(rows := LmdbReader(txn), source.database)
         return _DatabaseFacts(
             stored.cluster_id,
-            Position(stored.term, stored.index),
+            LogPosition(stored.term, stored.index),
             _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision,
             state_of(rows).state_time_ms,
             frozenset(disk.disk_id.hex() for disk in disks_of(rows)),

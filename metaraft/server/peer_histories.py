@@ -31,7 +31,8 @@ from metaraft.storage.applier import failing_disk
 from metaraft.storage.database import Store
 
 COMPARE_S = 1.0
-"""Interval of the comparisons while something is in doubt. Otherwise each connection has one (chosen)."""
+"""Interval of the comparisons while a fork or a lost entry may affect an election (chosen). Otherwise each
+connection has one comparison."""
 
 PATIENCE_S = 5.0
 """The timeout of a comparison, and how long a contradiction counts after its member was last heard (chosen)."""
@@ -125,7 +126,7 @@ class PeerHistories:
                 while channel.connected:
                     await self._compare(slot, channel)
                     await trio.sleep(COMPARE_S)
-                    while slot in self._admitted and not self._is_in_doubt():
+                    while slot in self._admitted and not self._needs_news():
                         await doze(COMPARE_S)
 
     def respond(self, slot: int, theirs: History) -> bytes:
@@ -199,7 +200,7 @@ class PeerHistories:
     def _rivals(self) -> set[int]:
         return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + PATIENCE_S}
 
-    def _is_in_doubt(self) -> bool:
+    def _needs_news(self) -> bool:
         """Whether `_may_elect` needs the present state of the others."""
         starts = (one.first_entry for one in self._admitted.values() if one is not None)
         return self.is_set_back or bool(self._rivals()) or max(starts, default=0) > self._journal.last_index

@@ -168,6 +168,21 @@ def test_a_copy_of_running_folders_never_reaches_the_original(folder, names):
     assert files_of(old[0].parent) == before
 
 
+@pytest.mark.parametrize("replaced", [0, 1])
+def test_a_fork_does_not_win_against_the_other_folder_of_an_original_that_has_crashed(folder, replaced):
+    live, fork, crashed = ([folder / parent / name for name in "ab"] for parent in ("live", "fork", "crashed"))
+    with Server(*live, new=True) as original:
+        original.wait_ok()
+        subprocess.run(["cp", "-a", live[0].parent, fork[0].parent], check=False)  # files may vanish meanwhile
+        original.put(OBJECTS)
+        block_until(lambda: original.status()["members"][0]["mirror"]["behind_s"] == 0)
+        subprocess.run(["cp", "-a", live[0].parent, crashed[0].parent], check=False)
+    with Server(*fork) as copy:
+        copy.put(contents(1))
+    crashed[replaced] = fork[replaced]
+    assert "no side has the majority" in refusal(*crashed)
+
+
 def test_modes_owners_and_empty_folders_may_change(folder):
     user = filled(folder)
     changes = [["chmod", "-R", "g+rwX", folder], ["find", folder, "-type", "d", "-empty", "-delete"]]

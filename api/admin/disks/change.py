@@ -36,7 +36,8 @@ class Change(Plan, frozen=True):
 async def plan_change(
     admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
 ) -> Change:
-    """Plan to set these values. Raises as `find_disk`; Refused (CapacityTooSmall), Unavailable (NotConnected)."""
+    """Plan to set these values. Raises Refused if the name fits no disk or several (UnknownNode, WhichDisk) or the disk
+    has more data than the capacity (CapacityTooSmall), and Unavailable if its daemon is down (NotConnected)."""
     info = await admin.space()
     disk = find_disk(info, name, admin.config)
     changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
@@ -51,7 +52,7 @@ async def plan_change(
 
 
 async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> Change:
-    """Plan to begin or to cancel a drain. Raises as `find_disk`."""
+    """Plan to begin or to cancel a drain. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
     disk = find_disk(await admin.space(), name, admin.config)
     moved, risk = (Movement(), None) if cancel else await _emptying(admin, disk)
     command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")

@@ -51,7 +51,7 @@ class Removal(Plan, frozen=True):
 
 
 async def plan_removal(admin: Admin, name: str) -> Removal:
-    """Plan the removal of a daemon's disk. Raises as `find_disk`."""
+    """Plan the removal of a daemon's disk. Raises Refused (UnknownNode, WhichDisk) unless the name fits one disk."""
     info, first = await admin.space(), first_disk(admin.config, name)
     if not disks_of_node(info, name, first) and (first or removed_disks(info, name, first)):
         return Removal(name, None, Report())

@@ -69,8 +69,8 @@ async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPla
 async def apply_host_removal(
     admin: Admin, plan: RemovalPlan, hand_over: HandOver, report: Callable[[str], object], *, lose_chunks: bool = False
 ) -> bool:
-    """Remove the host, and return whether it is locked out. `report` gets a line for each step of a drain. Raises as
-    `apply_removal` and `hand_over`."""
+    """Remove the host, and return whether it is locked out. `report` gets a line for each step of a drain. Raises
+    Refused if a disk has the last replica of a chunk, Unavailable without a quorum, and the errors of `hand_over`."""
     for disk in plan.disks:
         if not _serves(admin, disk):
             (await plan_removal_of(admin, disk)).refuse_risk(accepted=lose_chunks)  # before anything changes

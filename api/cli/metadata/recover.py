@@ -31,8 +31,8 @@ from cluster.local.restored import MADE_FILE, RECOVERING
 from cluster.local.setup import named_files, unpack_setup
 from cluster.local.supervisor import supervisor_pid
 from cluster.text import plural
-from metaraft.rebuild.logs import Position
-from metaraft.recovery.sources import Source
+from metaraft.rebuild.logs import LogPosition
+from metaraft.recovery.sources import MetadataSource
 
 _SHOWN_MAX = 10
 """Objects of each kind that the text names."""
@@ -164,14 +164,14 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
     click.echo("\n  ".join(("Warnings:", *map(shown, warnings))))
 
 
-def _source(one: Source, findings: Findings) -> dict[str, str]:
+def _source(one: MetadataSource, findings: Findings) -> dict[str, str]:
     state = findings.state.snapshot
     if one.cluster_id not in ("", state.cluster_id):
         note = f"not used; --from {one.cluster_id} chooses it"
     elif one.is_fork:
         note = "not used: it has another history than the others; --from and its path choose it"
     else:
-        note = "damaged" if one.damage else ("the newest" if one.end == Position(state.term, state.index) else "")
+        note = "damaged" if one.damage else ("the newest" if one.end == LogPosition(state.term, state.index) else "")
     path = findings.backup if one.kind == "backup" else one.path
     return {"kind": one.kind, "path": str(path), "until": iso_time(one.time_ms) if one.time_ms else "", "note": note}
 
@@ -202,7 +202,7 @@ def _damage(findings: Findings) -> Iterator[str]:
 def _lost_changes(findings: Findings) -> Iterator[str]:
     state = findings.state.snapshot
     own = [one for one in findings.found.sources if one.cluster_id == state.cluster_id and not one.is_fork]
-    newest = [one for one in own if one.end == Position(state.term, state.index)]
+    newest = [one for one in own if one.end == LogPosition(state.term, state.index)]
     kinds = {one.kind for one in newest}
     latest = max(own, key=lambda one: one.end).members
     slots = {one.owner.slot for one in own if one.owner and not one.damage and latest.votes(*one.owner[1:])}

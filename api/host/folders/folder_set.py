@@ -239,7 +239,7 @@ class FolderSet(ExitStack):
                 load(one.path / FILE_NAME)  # raises with the reason why the file is not valid
         if not scans:
             raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery()}")
-        if (chosen := forks.choose(scans)) is None:
+        if (chosen := forks.choose(scans)) is None or forks.is_disputed(chosen, self.folders):
             uses = ", ".join(f"{one.path} at {_time_of(one.scan.copy)}" for one in self.folders if one.scan.copy)
             raise Refused(
                 "BadFolder",

@@ -7,7 +7,8 @@
 * So two folders have different histories if neither knows the settled generation of the other. A folder also
   contradicts a copy if that copy names it as a witness of the settled generation, and the folder does not know it.
 * The majority of the folders decides between two histories. In a tie, the folders that contradict the newest copy count
-  as restored from an old image if they have settled no generation of their own. The newest copy then wins.
+  as restored from an old image if they have settled no generation of their own. The newest copy then wins,
+  unless their metadata has another history.
 """
 
 import secrets
@@ -16,7 +17,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from api.host.folders.folder import FolderScan
+from api.host.folders.folder import Folder, FolderScan
 from api.host.folders.own_files import Copy
 
 HISTORY_MAX = 1000
@@ -51,6 +52,23 @@ def choose(scans: Sequence[FolderScan]) -> Copy | None:
         if agreeing >= forks + denying:  # one of two folders may have been set back, which is no fork
             return own
     return None
+
+
+def is_disputed(chosen: Copy, folders: Sequence[Folder]) -> bool:
+    """Whether half of the folders only seem to be older than the `chosen` copy, and have metadata of another history.
+
+    An original that has crashed has made no generation since it was copied. So only its metadata shows that it has gone
+    on. Blocking.
+    """
+    copies = {one: one.scan.copy for one in folders if one.scan.copy}
+    newer = [one for one, copy in copies.items() if knows(copy, chosen)]
+    older = [one for one, copy in copies.items() if one not in newer and knows(chosen, copy)]
+    if len(older) < len(newer):
+        return False
+    from metaraft.recovery.sources import sources_in  # an ordinary start does not need it
+
+    ours, theirs = ([each for one in side for each in sources_in(one.path)] for side in (newer, older))
+    return any(one.differs(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 
 
 def _settled(copy: Copy) -> int:

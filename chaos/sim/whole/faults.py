@@ -75,8 +75,13 @@ class Faults:
         elif len(self._servers) > 1 and server.is_damaged:
             for member in filter(_is_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
-                    code, output = server.run("member", "replace", member.name, "--yes", "--dir", server.folder)
-                    self._cluster.transcript.note(f"member replace ends with {code}: {output.decode()[-300:]}")
+                    words = ["member", "replace", member.name, "--yes"]
+                elif self._has_fork and f"process restart {member.name}" in reasons:  # the others have restarted since
+                    words = ["process", "restart", member.name]
+                else:
+                    continue
+                code, output = server.run(*words, "--dir", server.folder)
+                self._cluster.transcript.note(f"{' '.join(words)} ends with {code}: {output.decode()[-300:]}")
 
     @property
     def unnamed_fork(self) -> str:

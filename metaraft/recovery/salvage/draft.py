@@ -7,7 +7,7 @@ from pathlib import Path
 from cluster.limits import MIB, Limits
 from metaraft.check.bucket_snapshots import buckets_with
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, below
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import LmdbRows, open_environment, used_bytes
@@ -26,7 +26,7 @@ class Draft:
     """Implements `metaraft.rows.schema.Rows`, and allows writes during a scan. The rows are those after the entry
     `position`. Revisions above `exact_until`, if there is one, are not those that the cluster gave."""
 
-    def __init__(self, folder: Path, position: Position) -> None:
+    def __init__(self, folder: Path, position: LogPosition) -> None:
         folder.mkdir(mode=0o700)
         self.folder = folder
         self.position = position

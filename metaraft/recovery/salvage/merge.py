@@ -18,7 +18,7 @@ from metaraft.backup.backup_file import Manifest, read_manifest
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.membership import is_batch
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.rebuild.routes import furthest
 from metaraft.recovery.newest import agreeing, entries_of, no_metadata, seal_backup
 from metaraft.recovery.salvage.draft import SCRATCH, Draft
@@ -28,7 +28,7 @@ from metaraft.recovery.salvage.pages import PageFile
 from metaraft.recovery.salvage.repair import provide_state, repair
 from metaraft.recovery.salvage.replay import replay
 from metaraft.recovery.salvage.trees import Tree, any_rows, trees_of
-from metaraft.recovery.sources import Source, newer_program
+from metaraft.recovery.sources import MetadataSource, newer_program
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, revision_of
 from metaraft.rows.lmdb import DATA_FILE, errors
 from metaraft.rows.lookups import state_of
@@ -42,19 +42,19 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 class _Copy(NamedTuple):
-    position: Position
+    position: LogPosition
     set_hash: bytes
     tree: Tree
 
 
 def salvage(
-    sources: Sequence[Source],
+    sources: Sequence[MetadataSource],
     setup: bytes,
     file: Path,
     around: Surroundings,
     report: Report,
     *,
-    beyond: Position | None = None,
+    beyond: LogPosition | None = None,
 ) -> Manifest | None:
     """Write and verify the file, unless the sources of one cluster reach no state `beyond` a known one. Raises Corrupt
     (NoMetadata), Refused (NewerProgram), OSError."""
@@ -83,9 +83,9 @@ def salvage(
 
 
 class _Merge:
-    def __init__(self, logs: Sequence[Source], around: Surroundings, work: Path, stack: ExitStack) -> None:
+    def __init__(self, logs: Sequence[MetadataSource], around: Surroundings, work: Path, stack: ExitStack) -> None:
         self._logs, self._around, self._work, self._stack = logs, around, work, stack
-        self._stretches = agreeing(logs, logs[0])
+        self._spans = agreeing(logs, logs[0])
         self._files: list[PageFile] = []
         self._copies: list[_Copy] = []
         for source in logs:
@@ -109,41 +109,41 @@ class _Merge:
         self._advance(rows, None)
         return rows, is_whole
 
-    def _copies_in(self, source: Source, file: PageFile) -> Iterator[_Copy]:
+    def _copies_in(self, source: MetadataSource, file: PageFile) -> Iterator[_Copy]:
         for tree in trees_of(file, is_compact=source.kind == "mirror"):
             first = next(tree.rows(Gaps(), self._work), None)
             if first is not None and first.key == APPLIED_KEY:
                 applied = _decode_applied(first.stored[:-4])
-                yield _Copy(Position(applied.term, applied.index), applied.set_hash, tree)
+                yield _Copy(LogPosition(applied.term, applied.index), applied.set_hash, tree)
             elif source.kind != "member" and all(one.transaction <= tree.meta.transaction for one in file.metas()):
                 with suppress(TrilithError):
                     found = read_manifest(source.database)
-                    yield _Copy(Position(found.term, found.index), bytes.fromhex(found.set_hash), tree)
+                    yield _Copy(LogPosition(found.term, found.index), bytes.fromhex(found.set_hash), tree)
 
-    def _draft(self, name: str, position: Position) -> Draft:
+    def _draft(self, name: str, position: LogPosition) -> Draft:
         rows = Draft(self._work / name, position)
         self._stack.callback(rows.discard)
         return rows
 
     def _first_rows(self) -> Draft:
         """The rows of a new cluster if a log begins there; otherwise nothing is known."""
-        rows, level = self._draft("first", Position()), self._around.founding_level
-        if level and furthest(self._stretches, rows.position).pieces:
+        rows, level = self._draft("first", LogPosition()), self._around.founding_level
+        if level and furthest(self._spans, rows.position).pieces:
             initialize(rows, level)
             return rows
         rows.gaps.add(ALL_ROWS)
         if not self._copies:
-            starts = {one.first - 1 for one in self._stretches} - {one.last for one in self._stretches}
-            routes = (furthest(self._stretches, Position(0, index)) for index in sorted(starts))
+            starts = {one.first - 1 for one in self._spans} - {one.last for one in self._spans}
+            routes = (furthest(self._spans, LogPosition(0, index)) for index in sorted(starts))
             best = max(routes, key=lambda one: one.end.entry - one.start.entry, default=None)
             rows.position = best.start if best else self.end
             self._add_outdated(rows)
         return rows
 
-    def _advance(self, rows: Draft, until: Position | None) -> None:
+    def _advance(self, rows: Draft, until: LogPosition | None) -> None:
         if rows.position != until and (until is None or rows.first(*ALL_ROWS)):
             provide_state(rows, self._around)
-            entries = entries_of(furthest(self._stretches, rows.position))
+            entries = entries_of(furthest(self._spans, rows.position))
             replay(
                 rows, takewhile(lambda one: until is None or one.index <= until.entry, entries), self._repeated(rows)
             )
@@ -152,7 +152,7 @@ class _Merge:
         """The idempotency keys of the commands that a client may still repeat, if their results may be lost."""
         keys, now_ms = set[bytes](), state_of(rows).state_time_ms
         for source in self._logs if rows.gaps.within(below(prefix(Kind.RESULTS))) else ():
-            for entry in takewhile(lambda one: one.index <= rows.position.entry, source.entries(Position())):
+            for entry in takewhile(lambda one: one.index <= rows.position.entry, source.entries(LogPosition())):
                 envelopes = map(_decode_envelope, _decode_batch(entry.data).envelopes if is_batch(entry.data) else ())
                 keys.update(one.key for one in envelopes if one.not_after_ms >= now_ms)
         return keys

@@ -19,7 +19,7 @@ from metaraft.protocol.originals import revision_in
 from metaraft.protocol.results import Failed, ObjectDone, Result
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage.draft import Draft
 from metaraft.recovery.salvage.footprints import Footprint, is_upkeep
 from metaraft.recovery.salvage.gaps import below, only
@@ -52,7 +52,7 @@ def replay(rows: Draft, entries: Iterable[Entry], repeated: Container[bytes]) ->
     for entry in entries:
         if is_batch(entry.data):
             machine.apply(entry.data)
-        rows.position = Position(entry.term, entry.index)
+        rows.position = LogPosition(entry.term, entry.index)
     machine.flush()
 
 

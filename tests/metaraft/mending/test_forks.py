@@ -9,8 +9,8 @@ from api.recovery.plan import choose_sources
 from cluster.errors import Refused
 from metaraft.mending.start import mended_files
 from metaraft.mirror.reader import Mirror
-from metaraft.rebuild.logs import Log, Position
-from metaraft.recovery.sources import Source, examine
+from metaraft.rebuild.logs import Log, LogPosition
+from metaraft.recovery.sources import MetadataSource, examine
 from tests.metaraft.mending.histories import history_of, opened, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
@@ -64,15 +64,15 @@ def test_entries_that_a_snapshot_has_replaced_are_no_part_of_the_history():
             journal.add(201, 9, b"committed")
             journal.sync()
         (log := Log("", "")).read_journal(history.root / "meta-1/journal")
-        assert {one.entry for one in log.landmarks(Position(9, 201))} == {201}
+        assert {one.entry for one in log.landmarks(LogPosition(9, 201))} == {201}
 
 
 def test_a_recovery_takes_the_history_of_most_sources_and_asks_without_one(tmp_path):
     with history_of(members=3) as history:
         fork_of(history, fork := tmp_path / "fork", 3)
-        own = [examine(Source("member", history.root / "meta-1"))]
-        own.append(examine(Source("mirror", history.mirror.path, Mirror.of(history.mirror))))
-        other = examine(Source("member", fork / "meta-2"))
+        own = [examine(MetadataSource("member", history.root / "meta-1"))]
+        own.append(examine(MetadataSource("mirror", history.mirror.path, Mirror.of(history.mirror))))
+        other = examine(MetadataSource("member", fork / "meta-2"))
 
         def chosen(*sources, wanted=None):
             return choose_sources(SimpleNamespace(sources=sources, disks={}, config=None, members=()), wanted)

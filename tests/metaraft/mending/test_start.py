@@ -15,7 +15,7 @@ from metaraft.mending.start import RESTARTS_MAX, mended_files, request_mending
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.writer import read_notes
 from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Position, Stretch, join
+from metaraft.rebuild.logs import EntrySpan, LogPosition, join
 from tests.metaraft.mending.histories import history_of, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
@@ -238,9 +238,9 @@ def test_no_journal_is_made_again_while_another_member_runs():
 
 
 def test_entries_of_a_deposed_leader_are_left_out():
-    def stretch(term, first, last, previous):
-        return Stretch("", None, None, 0, term, first, last, previous)
+    def span(term, first, last, previous):
+        return EntrySpan("", None, None, 0, term, first, last, previous)
 
-    kept, deposed, newest = stretch(2, 5, 9, 1), stretch(3, 6, 8, 2), stretch(4, 8, 8, 2)
-    assert join([deposed, kept, newest], Position(1, 4), newest.end) == [(kept, 5, 7), (newest, 8, 8)]
-    assert join([deposed, newest], Position(2, 5), newest.end) is None
+    kept, deposed, newest = span(2, 5, 9, 1), span(3, 6, 8, 2), span(4, 8, 8, 2)
+    assert join([deposed, kept, newest], LogPosition(1, 4), newest.end) == [(kept, 5, 7), (newest, 8, 8)]
+    assert join([deposed, newest], LogPosition(2, 5), newest.end) is None

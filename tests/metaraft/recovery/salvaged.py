@@ -18,12 +18,12 @@ from metaraft.protocol.model import DeleteMarker, Which
 from metaraft.protocol.originals import Original
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
-from metaraft.rebuild.logs import Log, Position, Stretch
+from metaraft.rebuild.logs import EntrySpan, Log, LogPosition
 from metaraft.rebuild.routes import furthest
 from metaraft.recovery.newest import entries_of
 from metaraft.recovery.salvage.findings import Lost, Surroundings
 from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import Source, copy_compact, examine
+from metaraft.recovery.sources import MetadataSource, copy_compact, examine
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_version, disks_of, rows_below, state_of
@@ -39,7 +39,7 @@ DENY = '{"Statement":[{"Effect":"Deny","Action":"s3:DeleteObject","Resource":"*"
 SESSION = sign_outs.SignOut(b"o" * 16, b"s" * 16, 2**33)
 
 
-class Copy(Source):
+class Copy(MetadataSource):
     """A database in the file `path`."""
 
     @property
@@ -47,7 +47,7 @@ class Copy(Source):
         return self.path
 
 
-class InMemory(Stretch):
+class InMemory(EntrySpan):
     """Has its entries in place of a file."""
 
     def entries(self, first, last):
@@ -76,7 +76,9 @@ class History:
     def __init__(self, folder, release=3):
         unpack(f"cluster-{release}", folder)
         level = load(folder / FILE_NAME).founding_level
-        self.log = [*entries_of(furthest(examine(Source("member", folder / "meta-1")).log.stretches, Position()))]
+        self.log = [
+            *entries_of(furthest(examine(MetadataSource("member", folder / "meta-1")).log.spans, LogPosition()))
+        ]
         Store.create(folder / "new", cluster_id="c", founding_level=level)
         self.random, self.versions = Random(1), []
         with closing(Store.open(folder / "new", cluster_id="c")) as self.store:

@@ -12,9 +12,9 @@ from cluster.errors import Corrupt
 from metaraft.backup.backup_file import read_setup, verify
 from metaraft.mending.remains import Database, Remains
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.rebuild.logs import Log, Position
+from metaraft.rebuild.logs import Log, LogPosition
 from metaraft.recovery.newest import rebuild
-from metaraft.recovery.sources import Source, attempt, examine
+from metaraft.recovery.sources import MetadataSource, attempt, examine
 from metaraft.storage.quarantine import quarantine
 from tests.metaraft.cluster import SMALL, cluster_folder
 from tests.metaraft.metadata import put
@@ -30,7 +30,7 @@ def config():
 
 
 def rebuilt(config, *paths, name="file"):
-    sources = [examine(Source("member" if path.is_dir() else "backup", path)) for path in paths]
+    sources = [examine(MetadataSource("member" if path.is_dir() else "backup", path)) for path in paths]
     manifest = rebuild(sources, b"setup", file := Path(config.base, name))
     assert (verify(file)[0], read_setup(file)) == (manifest, b"setup")
     return manifest, sources
@@ -98,7 +98,7 @@ def test_recovery_uses_each_valid_entry_and_keeps_what_mending_keeps(config, see
         if slot and draw.random() < 0.5:
             os.truncate(folder / "store/data.mdb", 8192)
         else:
-            remains.databases.append(Database("", Position(1, applied[slot])))
+            remains.databases.append(Database("", LogPosition(1, applied[slot])))
     start = max(one.start.entry for one in remains.databases)
     holes = [number + 3 for number in range(20) if all(number in one for one in lost) and number + 3 > start]
     assert (
@@ -108,7 +108,7 @@ def test_recovery_uses_each_valid_entry_and_keeps_what_mending_keeps(config, see
 
 @pytest.mark.parametrize("entry", [b"<12><12>", b"<19><19>"])
 def test_a_journal_that_fails_at_its_second_read_costs_no_database_and_no_entry(config, entry):
-    failing, whole = (examine(Source("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2))
+    failing, whole = (examine(MetadataSource("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2))
     spoil(failing.path.glob("journal/*.segment"), entry)
     assert rebuild([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
     assert (bool(failing.damage), failing.start, whole.damage) == (True, whole.start, "")
@@ -116,8 +116,8 @@ def test_a_journal_that_fails_at_its_second_read_costs_no_database_and_no_entry(
 
 def test_upkeep_is_no_change(config):
     log = log_of(BUCKET, put("a"), AcquireLease("steward-1", 0))
-    source = examine(Source("member", write_member(config, 1, log)[0]))
-    assert [source.changes_after(Position(1, entry)) for entry in (2, 3)] == [
+    source = examine(MetadataSource("member", write_member(config, 1, log)[0]))
+    assert [source.changes_after(LogPosition(1, entry)) for entry in (2, 3)] == [
         (1, ["PutObject b/a"], True),
         (0, [], True),
     ]

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from cluster.errors import Corrupt
-from metaraft.rebuild.logs import Position
+from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage import draft
 from metaraft.recovery.salvage.findings import Lost
 from metaraft.recovery.salvage.gaps import Gaps, below, only
@@ -36,7 +36,7 @@ def salvaged(history, folder, log_from, **copies):
     log, sources, findings = history.log[log_from - 1 :], [], []
     for kind, data in copies.items():
         (folder / kind).write_bytes(data)
-        end = Position(log[-1].term, log[-1].index)
+        end = LogPosition(log[-1].term, log[-1].index)
         sources.append(Copy(kind, folder / kind, cluster_id="c", end=end, log=log_with(log)))
     index = salvage(sources, b"", folder / "result", history.around, findings.append).index
     with open_snapshot(folder / "result") as txn:
@@ -138,7 +138,7 @@ def test_the_loss_of_any_kind_or_row_fails_closed(tmp_path, release):
     history = History(tmp_path, release)
     keys = [key for key, _ in history.rows.items()]
     for gap in (*map(only, keys[::7]), *map(below, map(prefix, [*Kind][1:]))):
-        rows, findings = draft.Draft(tmp_path / "draft", Position()), []
+        rows, findings = draft.Draft(tmp_path / "draft", LogPosition()), []
         rows.gaps.add(gap)
         for key, value in history.rows.items():
             if key not in rows.gaps:

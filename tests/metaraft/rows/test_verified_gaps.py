@@ -54,7 +54,7 @@ def test_each_read_is_right_or_fails_whichever_key_is_damaged(file):
     "sizes",
     [
         pytest.param((3000, 100, 0), marks=pytest.mark.slow, id="small"),
-        pytest.param((130_000, 2000, 200), marks=pytest.mark.long, id="100-MB"),
+        pytest.param((131_000, 2000, 200), marks=pytest.mark.long, id="100-MB"),
     ],
 )
 def test_a_flipped_bit_in_the_structure_of_a_page_gives_no_wrong_answer(tmp_path, sizes):
