@@ -36,8 +36,8 @@ class Change(Plan, frozen=True):
 async def plan_change(
     admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
 ) -> Change:
-    """Plan to set these values. Raises Refused if the name fits no disk or several (UnknownNode, WhichDisk) or the disk
-    has more data than the capacity (CapacityTooSmall), and Unavailable if its daemon is down (NotConnected)."""
+    """Plan to set these values. Raises Refused if the name fits no disk or several (UnknownNode, WhichDisk) or the
+    capacity is below the reserve (CapacityTooSmall), and Unavailable if its daemon is down (NotConnected)."""
     info = await admin.space()
     disk = find_disk(info, name, admin.config)
     changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
