@@ -56,6 +56,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.rows.version_ids import candidates
 
 REFERENCES_MAX = 256
@@ -178,6 +179,8 @@ type _Row = tuple[bytes, bytes]
 def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
     """The row of a key's newest version, which may be a delete marker."""
     versions = versions_key(bucket.space, bucket.bucket_id, key)
+    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):  # saves a tenth of a small GET
+        return rows.only(versions, versions_stop(versions))
     return rows.first(versions, versions_stop(versions))
 
 

@@ -54,6 +54,7 @@ _BRANCHES_KEPT = 1024
 
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
+_LENGTH = ctypes.c_ssize_t()  # its second result, which nobody reads
 
 type _Branch = tuple[object, list[bytes], array[int]]
 
@@ -73,7 +74,7 @@ class Tree:
         self._branches: dict[int, _Branch] = {}  # by their number
         with env.begin(buffers=True) as txn:  # LMDB reports an address from the file's header, unless that is zero
             if (cursor := txn.cursor()).first():
-                _find_buffer(cursor.key(), found := ctypes.c_void_p(), ctypes.c_ssize_t())
+                _find_buffer(cursor.key(), found := ctypes.c_void_p(), _LENGTH)
                 if not 0 < (found.value or 0) - self.address < facts["map_size"]:
                     raise _damaged(0, "names an address")
 
@@ -140,7 +141,6 @@ class Gaps:
     def __init__(self, tree: Tree, root: Root) -> None:
         self._root = root
         self._tree = tree
-        self._address, self._length = ctypes.c_void_p(), ctypes.c_ssize_t()
         self._leaf = 0  # whose pointers were verified last
         self._lows, self._highs = [b""], [b""]  # the ranges whose paths are verified
 
@@ -151,8 +151,8 @@ class Gaps:
     def verify_before(self, found: memoryview, start: bytes, end: bytes) -> None:
         """As `verify`, for a gap that reaches up to the key that a cursor has `found`."""
         tree = self._tree
-        _find_buffer(found, self._address, self._length)
-        number, at = divmod((self._address.value or 0) - tree.address, tree.page_bytes)
+        _find_buffer(found, address := ctypes.c_void_p(), _LENGTH)
+        number, at = divmod((address.value or 0) - tree.address, tree.page_bytes)
         words, page = tree.words, number * tree.page_bytes // 2
         # A page that a write transaction has changed lies outside the map.
         if not 0 < number <= self._root[2] or words[page + _POINTERS] + _KEY_AT == at:

@@ -70,6 +70,15 @@ class GapVerifyingReader:
         self.at = key
         return None if key >= stop else (key, value)
 
+    def only(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        """As `first`, for a range that has one row at most. A row that is found then needs no verified gap."""
+        self.at = b""
+        if (cursor := self._cursor).set_range(start):
+            found, stored = cursor.item()
+            if start <= (key := bytes(found)) < stop:
+                return key, unseal(key, self.copy(stored))
+        return self.first(start, stop)
+
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         for found, stored in cursor if self.seek(cursor := self._txn.cursor(), start) else ():
             if time.monotonic() > self.check_at:

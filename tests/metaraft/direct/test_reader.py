@@ -215,7 +215,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
 async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         await world.wait_direct()
-        monkeypatch.setattr(GapVerifyingReader, "first", lambda *_: (b"key", b"\xc1"))
+        monkeypatch.setattr(GapVerifyingReader, "only", lambda *_: (b"key", b"\xc1"))
         assert not await world.is_direct()
         assert await world.read() == b"first"
 

@@ -93,6 +93,7 @@ def outcome(folder, rows, keys):
     asks = [(lambda reader: [*reader.scan(keys[0], keys[-1] + b"\0")], [(key, rows[key]) for key in keys])]
     asks += [(lambda reader, key=key: reader.get(key), rows[key]) for key in some]
     asks += [(lambda reader, key=key: reader.first(key[:-1], END), (key, rows[key])) for key in some]
+    asks += [(lambda reader, key=key: reader.only(key[:-1], key + b"\0"), (key, rows[key])) for key in some]
     for attempt in [*(lambda ask=ask: read(*ask) for ask in asks), *[replace] * (len(keys) < 10 * KEYS_MAX)]:
         try:
             if not attempt():
