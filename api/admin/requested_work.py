@@ -56,8 +56,8 @@ class RequestedWork:
     kind: str
 
     def start(self, request: msgspec.Struct, key: str, command: list[str]) -> Started:
-        """Run the command, unless the latest request is this one and has this key. Raises BlockingIOError while another
-        one runs, and OSError."""
+        """Start the command. A repetition of the latest request with the same idempotency `key` starts nothing, and
+        gets the first result. Raises BlockingIOError while another request runs, and OSError."""
         encoded = msgspec.Raw(msgspec.json.encode(request))
         if (started := self.latest()) is not None and (started.key, started.request) == (key, encoded):
             return started

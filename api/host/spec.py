@@ -90,5 +90,5 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def decode(cls, text: str) -> Self:
-        """The spec in the last word of a `command`."""
+        """Read the JSON that `command` passes as its last argument."""
         return msgspec.convert(json.loads(text), cls, dec_hook=lambda _kind, path: Path(path))

@@ -57,7 +57,7 @@ def drops_leading_slashes(client: S3Client, bucket: str) -> bool:
     """Whether a store serves the key `/a` as `a`. For such a store, the key `/` is empty: it is refused as invalid, or
     names the bucket, which has no ETag."""
     if isinstance(client, DirectClient):
-        return True
+        return client.is_minio
     try:
         return "etag" not in client.headers("HEAD", f"{path_of(bucket)}//")
     except Refused as error:
@@ -71,7 +71,7 @@ def differences(source: S3Client, target: S3Client, bucket: str, *, is_open: boo
     try:
         if drops_leading_slashes(source, bucket) and not drops_leading_slashes(target, bucket):
             yield _SLASHES
-        if isinstance(source, DirectClient) and not source.allows_every_origin():
+        if isinstance(source, DirectClient) and source.is_minio and not source.allows_every_origin():
             yield _LIMITED_ORIGINS
         if source.server.startswith("MinIO"):
             yield from (_OF_MINIO,) if allows_every_origin(source, bucket) else (_SOME_ORIGINS, _OF_MINIO)

@@ -25,6 +25,9 @@ report counts such copies."""
 class DirectClient(S3Client, ListsItself):
     """Answers the requests of one thread. `api.minio.drives.client` does that from the files of a stopped MinIO."""
 
+    is_minio = False
+    """Whether its keys and policies have MinIO's meaning."""
+
     def __init__(self) -> None:
         super().__init__(Access("", "", ""))
 
@@ -37,8 +40,8 @@ class DirectClient(S3Client, ListsItself):
         """The content of a version that this source has listed as `plain`. Raises OSError."""
 
     def allows_every_origin(self) -> bool:
-        """Whether MinIO's setting `cors_allow_origin` has its default."""
-        return True
+        """Whether browsers of every origin may read the source, also without a CORS rule."""
+        return False
 
     def read_differently(self, _bucket: str, _version: Version, /) -> bool:
         """Choose other shards for a version whose bytes did not match its ETag. False if no choice is left."""

@@ -124,7 +124,7 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
             if name in _COPYABLE and _is_set(document):
                 document, left_out = _COPYABLE[name](document)
                 found.left_out += left_out
-            if name == "policy" and (isinstance(client, DirectClient) or is_minio(client, bucket)):
+            if name == "policy" and (client.is_minio if isinstance(client, DirectClient) else is_minio(client, bucket)):
                 document = imported_policy(document, bucket)
             if _is_set(document):
                 found.documents[name] = document

@@ -216,7 +216,7 @@ async def _wait_until_empty(apps: Apps, config: Config) -> None:
 
 
 async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
-    """The servers close their sockets, so they get duplicates."""
+    """Serve on duplicates of the sockets. A server closes its sockets, and the next store needs the same ports."""
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     start = partial(nursery.start, partial(serve, ids=apps.ids, stopping=trio.Event(), graceful_s=0))
     await start("own", apps.object, [Listener(ports.object.dup())], apps.connections)

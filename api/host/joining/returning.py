@@ -1,7 +1,7 @@
 """The first step of `trilith join` on a host that has disks or files of a cluster.
 
-These may belong to the cluster from which the inviting cluster was recovered. Or they are the disks of a host of the
-inviting cluster that has lost its folder.
+There are two cases. The inviting cluster was made by a recovery, and this host still has the old cluster. Or this host
+already belongs to the inviting cluster, has lost its own folder, and has kept its disks.
 """
 
 import shlex

@@ -116,7 +116,7 @@ class AdminRequest:
         await self.parts.authorizer.administrators.require(action, self.call, self.context)
 
     async def read[A](self, query: Query[A]) -> A:
-        """Run a query, without a decision."""
+        """Run a query, without checking the rights of the caller."""
         return await self.call.read(self.parts.iam.meta, query)
 
     async def find(self, kind: EntityKind, name: str) -> EntityFound | None:

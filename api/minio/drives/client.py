@@ -38,6 +38,8 @@ def source_of(volume: Volume, listings: Listings | None = None) -> SourceStore:
 class DriveClient(DirectClient):
     """The client of one thread. It remembers the last key and version, because their requests come in a row."""
 
+    is_minio = True
+
     def __init__(self, volume: Volume, listings: Listings | None = None) -> None:
         super().__init__()
         self._volume, self._listings = volume, listings
@@ -79,7 +81,7 @@ class DriveClient(DirectClient):
         return b"".join([_drive(folder).read_at(path, at, size) for folder, path, at, size in plain.spans])
 
     def allows_every_origin(self) -> bool:
-        """False also if MinIO's settings cannot be read."""
+        """Whether MinIO's setting `cors_allow_origin` has its default. False also if that cannot be read."""
         try:
             return "*" in (self._volume.cors_origins() or ["*"])
         except Corrupt:
