@@ -165,12 +165,7 @@ class FolderSet(ExitStack):
             elif one.scan.cluster_id not in ("", self._config.cluster_id):
                 found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
             elif self._is_fork(one):
-                text = (
-                    f"the folder {one.path} has another history than the other folders, and is not used. If it is from "
-                    f"{_FORK}, move its content away, and it is filled anew. If the others were set back, keep it: it "
-                    "has the later changes"
-                )
-                found.append(("degraded", text, ()))
+                found.append(fork_finding(one))
             elif one not in self.own and disks:
                 text = (
                     f"the folder {one.path} is empty, and looks like a mount point without its drive. Mount the drive"
@@ -180,6 +175,7 @@ class FolderSet(ExitStack):
                 text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
                 found.append(("degraded", text, ()))
         absent = [node.name for node in self._config.chunkd if node.directory.startswith(f"{MISSING}/")]
+        absent = [name for name in absent if not ((folder := self.folder_of(name)) and self._is_fork(folder))]
         if absent and not any(one.reading.hangs for one in self.folders):
             found.append(("degraded", f"none of the given folders has {', '.join(absent)}", ()))
         return [*found, *(("advice", text, ()) for text in self._notes)]
@@ -444,6 +440,15 @@ class FolderSet(ExitStack):
     def _release(self) -> None:
         self._write(Folder.withdraw)
         self._read(Folder.release, HANG_S)
+
+
+def fork_finding(folder: Folder) -> Finding:
+    """The finding about a folder that has another history."""
+    text = (
+        f"the folder {folder.path} has another history than the other folders, and is not used. If it is from {_FORK}, "
+        "move its content away, and it is filled anew. If the others were set back, keep it: it has the later changes"
+    )
+    return "degraded", text, ()
 
 
 def _changed(files: Files, changes: dict[str, bytes | None]) -> Files:

@@ -15,7 +15,7 @@ import trio
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
-from api.host.folders.folder_set import Finding, FolderSet
+from api.host.folders.folder_set import Finding, FolderSet, fork_finding
 from api.terminal import say
 from api.workers.tasks import ReplaceNode, run_task
 from cluster.backoff import Backoff
@@ -170,13 +170,14 @@ class FolderMonitor:
     # ---- replacements
 
     def _covered(self, finding: Finding) -> list[str]:
-        """The nodes that a finding explains, because their folder is missing or is being filled. The status suggests no
-        command for these nodes."""
+        """The nodes that a finding explains, because their folder is missing, from a fork, or being filled. The status
+        suggests no command for these nodes."""
         folders, folder_of = self._folders, self._folders.folder_of
         found = [
             folder_of(name) for name, one in self._replacing.items() if one is finding and not self._failures[name]
         ]
         found += [one for one in folders.folders if one.is_missing and folders.problem_of(one) == finding]
+        found += [one for one in folders.folders if fork_finding(one) == finding]
         return [child.name for child in self._supervisor.children if folder_of(child.name) in found]
 
     def _suspects(self) -> list[Child]:

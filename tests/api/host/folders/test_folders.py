@@ -187,7 +187,8 @@ def test_the_folder_of_a_fork_is_named_and_neither_used_nor_changed(tmp_path, ro
     live, before = tried_copy(tmp_path, 4, [1], rotates=rotates)
     for _ in range(2):
         with opened(*live) as folders:
-            assert f"{live[1]} has another history" in folders.findings()[0][1]
+            [(_, problem, _)] = [one for one in folders.findings() if one[0] == "degraded"]
+            assert f"{live[1]} has another history" in problem
             assert load(folders.base / FILE_NAME).chunkd[1].directory == "missing/chunk-2"
     assert (read_files(live[0])["cluster.key"], read_files(live[1])) == (before[0]["cluster.key"], before[1])
     shutil.rmtree(live[1])
