@@ -14,7 +14,7 @@ from api.host import waiting_port
 from api.host.joining.autojoin import WaitingPort
 from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
 from api.host.joining.protocol import Joined, Noted, Token
-from api.minio.takeover import closed_ports
+from api.minio.takeover import steps as takeover
 from api.operator.metrics.siblings import Siblings
 from api.s3.protocol.long_responses import LongResponses
 from api.server import server as http_server
@@ -248,6 +248,6 @@ async def test_the_ports_of_a_takeover_go_on_responding(monkeypatch):
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     with bind("127.0.0.1:0", shared=False) as bound, logged("connection_failed"):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(closed_ports._serve, [bound], None, b"\0")
+            nursery.start_soon(takeover._serve, [bound], None, b"\0")
             assert await responses_to_two_requests(bound.getsockname()[1]) == [b"", b"503"]
             nursery.cancel_scope.cancel()

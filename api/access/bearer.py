@@ -1,5 +1,6 @@
 """Authenticates requests of the native dialect: `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
-The command sends a signature instead (`api.http.signatures`).
+The command sends a signature instead (`api.http.signatures`). Its request is reduced to the parts that the signature
+covers.
 
 The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
 wrong key is refused even where none is needed, and never treated as an anonymous request.
@@ -11,14 +12,24 @@ those of the root key must not administer the cluster.
 import base64
 import binascii
 import hmac
+import time
 from collections.abc import Callable
+from copy import replace
 
 from api.access.keyring import Keyring, KnownKey
 from api.access.principal import ANONYMOUS, Principal
-from api.access.signed_requests import as_signed, require_recent
 from api.admission.places import current_ticket
-from api.http.messages import Notes, Request
-from api.http.signatures import CHALLENGE, SCHEME, RequestKey, parse_authorization
+from api.http.messages import NO_BODY, Notes, Request, RequestBody
+from api.http.signatures import (
+    CHALLENGE,
+    SCHEME,
+    SECRET_SUFFIX,
+    TAG_BYTES,
+    Claim,
+    Decryption,
+    RequestKey,
+    parse_authorization,
+)
 from cluster.errors import Refused
 
 SESSION_HEADER = "x-amz-security-token"
@@ -26,6 +37,11 @@ SESSION_HEADER = "x-amz-security-token"
 CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', CHALLENGE, 'Bearer realm="trilith"')
 """WWW-Authenticate of each 401 (RFC 9110 11.6.1). Each is a header of its own, because Java's client reads only the
 first scheme of a value."""
+
+SKEW_S_MAX = 15 * 60
+"""How long a signature is valid before and after its time, as in S3."""
+
+_UNSIGNED = ("authorization", "host", "user-agent")
 
 
 class Authenticator:
@@ -130,3 +146,54 @@ def _given_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
 
 def _refused() -> Refused:
     return Refused("InvalidCredentials", "the access key or the secret key is wrong")
+
+
+def require_recent(claim: Claim) -> None:
+    """Raises Refused (RequestTimeTooSkewed)."""
+    now = int(time.time())
+    if (skew_s := abs(now - claim.signed_at)) > SKEW_S_MAX:
+        message = f"the time of the signature is {skew_s} s from the server's clock; at most {SKEW_S_MAX} s are allowed"
+        raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
+
+
+def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:
+    """The request decrypted, and without anything that was added on its way. Raises Refused (InvalidHeader)."""
+    headers = {name: request.headers[name] for name in (*claim.names, *_UNSIGNED) if name in request.headers}
+    for name, value in headers.items():
+        if name.endswith(SECRET_SUFFIX):
+            try:
+                headers[name] = key.decrypt(bytes.fromhex(value)).decode()
+            except ValueError:
+                raise Refused("InvalidHeader", f"{name} of a signed request must be encrypted") from None
+    match claim.content:
+        case "none":
+            return replace(request, headers=headers, body=NO_BODY, length=0)
+        case "plain":
+            return replace(request, headers=headers)
+        case "encrypted":
+            length = max(0, (request.length or 0) - TAG_BYTES) or None  # with 0, a handler might not read the tag
+            return replace(request, headers=headers, body=_Decrypted(request.body, key), length=length)
+
+
+class _Decrypted:
+    """The plain bytes of an encrypted body. Raises Refused (BadDigest) in place of the last byte of a changed body."""
+
+    def __init__(self, body: RequestBody, key: RequestKey) -> None:
+        self._pieces = aiter(body)
+        self._decryption = Decryption(key.cipher())
+        self._is_whole = False
+
+    def __aiter__(self) -> "_Decrypted":
+        return self
+
+    async def __anext__(self) -> bytes:
+        while not self._is_whole:
+            piece = await anext(self._pieces, None)
+            try:
+                plain = self._decryption.end() if piece is None else self._decryption.feed(piece)
+            except ValueError:
+                raise Refused("BadDigest", "the body was changed on its way to the server") from None
+            self._is_whole = piece is None
+            if plain:
+                return plain
+        raise StopAsyncIteration

@@ -5,6 +5,9 @@
 * A chunk that cannot be read is tried again at the end. If it fails again, the manifest names its objects.
 * A run also mends the earlier runs (`api.backup.mending`). The **upkeep** follows it: the removal of old runs, and the
   extension of the retention.
+* In a bucket with a default retention, that extension keeps the files that a run shares with earlier runs locked as
+  long as the run. Dates are rounded up to a step. Between two steps, only the files that the last extension did not
+  cover cost a request.
 """
 
 import time
@@ -12,7 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
-from itertools import product
+from itertools import chain, product
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +24,7 @@ import trio
 from msgspec.structs import replace
 
 from api.admin.action import Admin
-from api.backup.catalog import Catalog, in_packs
+from api.backup.catalog import Catalog, in_packs, pack_name
 from api.backup.connection import Connection, connect
 from api.backup.destination import Destination, Run, new_run_name
 from api.backup.locks import Lock
@@ -29,8 +32,8 @@ from api.backup.mending import Mending
 from api.backup.mounts import remember_drive, require_drive
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.retention import extend_retention
 from api.backup.saved import loss_of, open_rows, referenced, rows_of
+from api.backup.stores import BucketStore
 from api.backup.streams import SortedRecords, in_threads, packs_at_once
 from api.backup.verify import report_damage
 from api.client.http import status_of
@@ -43,7 +46,7 @@ from api.steward.repair.rebuild import read_chunk
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.config import Config
 from cluster.disk import FULL
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.local.sudo import provide_folder, require_access
 from cluster.process import release_memory, use_one_heap
 from cluster.sealing import key_id
@@ -56,11 +59,15 @@ from metaraft.protocol.commands.backups import (
     NoteOldRuns,
     SetBackupSchedule,
 )
+from metaraft.protocol.locks import DAY_MS, Retention
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
 _CONFIRM_S = 30.0
 """How long a run that the cluster has ended may go on sending (chosen)."""
+
+_RETENTION_FILE = "retention"
+_STEP_DAYS_MAX = 7
 
 
 class Added(msgspec.Struct):
@@ -355,3 +362,48 @@ async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
             if data := await read_chunk(chunk, sources, timings, silent.add):
                 return data
     return None
+
+
+class _Extension(msgspec.Struct):
+    """The files that `run` needs have this `retention`, if they were written before `before_s` of the store's clock."""
+
+    run: str
+    retention: Retention
+    before_s: float
+
+
+def extend_retention(destination: Destination, cluster_id: str) -> None:
+    """Lock the files of a cluster's newest run. Raises as `Destination` and `Lock`."""
+    if not isinstance(store := destination.store, BucketStore):
+        return
+    if not (runs := [run for run in destination.runs({}) if run.metadata.cluster_id == cluster_id]):
+        return
+    run = runs[-1]
+    file = next((one for one in store.files("runs") if one.name == f"runs/{run.name}"), None)
+    if file is None or (own := store.retention(file)) is None:
+        return
+    days = round((own.until_ms - 1000 * file.written_s) / DAY_MS)
+    step_ms = DAY_MS * max(1, min(_STEP_DAYS_MAX, days // 4))
+    wanted = Retention(own.mode, -(-own.until_ms // step_ms) * step_ms)
+    with Lock(store, exclusive=False).held():
+        catalog = Catalog(destination)
+
+        def files_of(one: Run) -> set[str]:
+            packs = catalog.select(destination.chunk_ids(one)).by_pack()
+            return {pack_name(entries[0].pack_id) for entries in packs} | {*catalog.index_files, *destination.key_files}
+
+        needed, covered, before_s = files_of(run), set[str](), 0.0
+        with suppress(Corrupt, Refused, *UNDECODABLE):
+            last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_Extension)
+            if last.retention == wanted:
+                covered, before_s = files_of(destination.run(last.run)), last.before_s
+        due = (
+            one.name
+            for one in chain.from_iterable(map(store.files, ("keys", "states", "packs", "index")))
+            if one.name in needed or one.name.startswith(f"states/{run.name}.")
+            if one.name not in covered or one.written_s >= before_s
+        )
+        destination.progress.start("extending the retention", None)
+        for _ in in_threads(partial(store.retain, wanted), due):
+            pass
+        destination.write(_RETENTION_FILE, msgspec.json.encode(_Extension(run.name, wanted, file.written_s)))

@@ -4,6 +4,7 @@ import dataclasses
 import os
 import shlex
 import shutil
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -32,8 +33,8 @@ from api.recovery.plan import (
 )
 from api.recovery.quorum import Voters, find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused
-from api.recovery.root_name import root_name_in, stored_root_name
 from api.terminal import say
+from cluster.config import Identity
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials, read_cluster_keys, read_credentials, write_cluster_keys, write_credentials
@@ -50,7 +51,13 @@ from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
 from cluster.local.takeover import refuse_unfinished_remains
 from cluster.ports import require_reachable_name
 from metaraft.raft.membership import RESIZE_LEVEL
+from metaraft.recovery.salvage.objects import NOBODY
 from metaraft.recovery.sources import MetadataSource, examine, verify_member
+from metaraft.rows.access import decode_user
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.rows.lookups import decode_bucket, rows_below
+from metaraft.rows.schema import Kind, prefix, user_id_key
+from metaraft.snapshot.snapshot_file import open_snapshot
 
 
 @dataclasses.dataclass(frozen=True)
@@ -379,3 +386,22 @@ def next_steps(findings: Findings) -> Iterator[str]:
         yield f"    {program()} server {shlex.join(server.folders)}"
         if findings.missing_disks:
             yield "  Give it each new drive too, after `trilith disk add`."
+
+
+def stored_root_name(credentials: Path | None, secrets: Secrets | None) -> str:
+    """The id of root's account, which is the first name of the root user. Another id would own nothing. Empty if the
+    root key is lost."""
+    if credentials is not None:
+        return read_credentials(credentials).account_id
+    content = secrets.files.get(Identity().credentials) if secrets else None
+    return msgspec.json.decode(content, type=Credentials).account_id if content else ""
+
+
+def root_name_in(file: Path) -> str:
+    """The account in a backup file that has buckets or users, and is no user's. Empty if there is none."""
+    with open_snapshot(file) as txn:
+        rows = LmdbReader(txn)
+        owners = Counter(decode_bucket(row).owner for _, row in rows_below(rows, prefix(Kind.BUCKET)))
+        owners.update(decode_user(row).account for _, row in rows_below(rows, prefix(Kind.USER)))
+        names = (name for name, _ in owners.most_common() if name not in ("", NOBODY))
+        return next((name for name in names if rows.get(user_id_key(name)) is None), "")

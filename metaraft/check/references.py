@@ -14,17 +14,19 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import batched, chain
 
-from metaraft.check.backups import wrong_backups
 from metaraft.check.bucket_snapshots import wrong_snapshot_rows
-from metaraft.check.classes import wrong_classes
+from metaraft.check.features import (
+    wrong_backlogs,
+    wrong_backups,
+    wrong_classes,
+    wrong_id_rows,
+    wrong_inventory_rows,
+    wrong_rewrites,
+    wrong_shares,
+)
 from metaraft.check.feeds import wrong_feed_rows
 from metaraft.check.iam import wrong_access_rows
-from metaraft.check.inventory import wrong_inventory_rows
 from metaraft.check.named_keys import compare_key_uses
-from metaraft.check.replication import wrong_backlogs
-from metaraft.check.rewrites import wrong_rewrites
-from metaraft.check.slices import wrong_shares
-from metaraft.check.version_ids import wrong_id_rows
 from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.rows.lookups import (

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from api.cli.main import main
 from api.iam.ldap import directory, users
 from api.iam.ldap.directory import Directory
-from api.minio.config.identity import ldap_settings
+from api.minio.config.settings import ldap_settings
 from api.minio.config.variables import Variables
 from cluster.config import FILE_NAME, Config, S3Config, dump
 from cluster.errors import Refused, Unavailable

@@ -1,14 +1,23 @@
 """`trilith disk set`, `drain` and `remove`: change a disk while the cluster runs, on a host or from another machine."""
 
-import click
+from urllib.parse import quote
 
-from api.admin.schema import DiskDrain, DiskRemoval, DiskRequest, DiskSetting
-from api.cli.disks.requests import request_remotely
+import click
+from msgspec.structs import replace
+
+from api.admin.disks.requests import report_outcome
+from api.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
 from api.cli.options import TEXT, Size, config_of, dir_option, endpoint_option, plan_option, yes_option
+from api.cli.output import confirm, say
 from api.cli.printer import Printer, takes_printer
+from api.cli.slow_requests import post_slow
+from api.client.endpoint import Access
 from api.client.ports import find_remote_operator
+from api.client.progress import shown
 
 WEIGHT = click.IntRange(0, 2**63 - 1)
+
+_VERBS = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
 
 
 @click.command("set", short_help="Change the weight, the zone or the capacity of a disk.")
@@ -94,8 +103,24 @@ def _send(
     directory: str | None, endpoint: str | None, name: str, request: DiskRequest, printer: Printer, *, yes: bool
 ) -> None:
     if remote := find_remote_operator(directory, endpoint):
-        request_remotely(remote, name, request, printer, yes=yes)
+        _request_remotely(remote, name, request, printer, yes=yes)
     else:
         from api.admin.local.disks import change_disk  # slow to import, and another machine does not need it
 
         change_disk(config_of(directory), name, request, printer)
+
+
+def _request_remotely(access: Access, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
+    """Send a request from another machine to the operator API: print the plan, ask unless `yes` is set, and carry out
+    the request. Raises Refused (NotConfirmed)."""
+    path, planning = f"/disks/{quote(name, safe='')}/{_VERBS[type(request)]}", replace(request, plan=True)
+    planned = post_slow(access, path, planning, DiskOutcome, changes=False)
+    printer.warn(planned)
+    report_outcome(
+        planned, planning, (lambda line: say(shown(line))) if printer.as_json and not request.plan else printer.line
+    )
+    if not request.plan:
+        planned.refuse_risk(accepted=request.lose_chunks if isinstance(request, DiskRemoval) else request.force)
+        if not yes:
+            confirm("nothing was changed; --yes continues without a question")
+        report_outcome(post_slow(access, path, request, DiskOutcome, changes=True), request, printer.line)

@@ -1,23 +1,33 @@
-"""`trilith tag` and `trilith cors`: tags, and which web sites may use a bucket from a browser."""
+"""`trilith tag` and `trilith cors`: tags, and which web sites may use a bucket from a browser.
 
+The commands send and parse the XML documents of the settings that only the S3 API offers.
+"""
+
+import io
+import time
 from typing import Any
+from urllib.parse import urlsplit
 from xml.etree import ElementTree as ET
 
 import click
 import msgspec
 
 from api.cli.grammar import Verbs
-from api.cli.objects import s3_documents
 from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document, version_option
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
-from api.client.endpoint import find
+from api.client.endpoint import Access, find
+from api.client.http import Client
+from api.client.names import Name
+from api.client.presigned import presigned_link
 from api.client.progress import shown
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.text import decode_json, in_utf_8
 
 _version = version_option("Of this version, not the current one.")
+
+_EXPIRES_S = 900  # long enough for a client whose clock is some minutes behind
 
 
 @click.group(cls=Verbs)
@@ -37,8 +47,8 @@ def show_tags(name: str, version: str | None, directory: str | None, endpoint: s
     """Print the tags of an object or a bucket, one KEY=VALUE a line."""
     tags: dict[str, str] = {}
     with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
-        document = s3_documents.request(find(directory, endpoint), "GET", _tagged(name, version), "tagging")
-        for element in s3_documents.parse(document).iter("Tag"):
+        document = _request(find(directory, endpoint), "GET", _tagged(name, version), "tagging")
+        for element in _parse_xml(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
     if as_json:
         print_json({"name": name, "tags": tags})
@@ -65,7 +75,7 @@ def set_tags(
         element = ET.SubElement(tag_set, "Tag")
         ET.SubElement(element, "Key").text = key
         ET.SubElement(element, "Value").text = value
-    s3_documents.request(find(directory, endpoint), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
+    _request(find(directory, endpoint), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
     given = {key: value for key, _, value in pairs}
     print_json({"name": name, "tags": given}) if as_json else click.echo(f"set {len(pairs)} tags of {shown(name)}")
 
@@ -76,7 +86,7 @@ def set_tags(
 @reaches_cluster
 def remove_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove all tags of an object or a bucket."""
-    s3_documents.request(find(directory, endpoint), "DELETE", _tagged(name, version), "tagging")
+    _request(find(directory, endpoint), "DELETE", _tagged(name, version), "tagging")
     print_json({"name": name, "tags": {}}) if as_json else click.echo(f"removed the tags of {shown(name)}")
 
 
@@ -124,7 +134,7 @@ def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None
     """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
     text = in_utf_8(read_document(file, "CORS rules"))
     document = text if text.lstrip().startswith(b"<") else _to_xml(text, file)
-    s3_documents.request(find(directory, endpoint), "PUT", names.Name(bucket, ""), "cors", document)
+    _request(find(directory, endpoint), "PUT", names.Name(bucket, ""), "cors", document)
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the CORS rules of {shown(bucket)}")
 
 
@@ -151,8 +161,8 @@ def _to_xml(text: bytes, file: str) -> bytes:
 def show_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Print the CORS rules of BUCKET as JSON, which `set` accepts."""
     del as_json  # it is JSON anyway
-    document = s3_documents.request(find(directory, endpoint), "GET", names.Name(bucket, ""), "cors")
-    print_json({"CORSRules": [_rule(element) for element in s3_documents.parse(document).iter("CORSRule")]})
+    document = _request(find(directory, endpoint), "GET", names.Name(bucket, ""), "cors")
+    print_json({"CORSRules": [_rule(element) for element in _parse_xml(document).iter("CORSRule")]})
 
 
 def _rule(element: ET.Element) -> dict[str, Any]:
@@ -169,7 +179,31 @@ def _rule(element: ET.Element) -> dict[str, Any]:
 @reaches_cluster
 def remove_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Remove the CORS rules of BUCKET."""
-    s3_documents.request(find(directory, endpoint), "DELETE", names.Name(bucket, ""), "cors")
+    _request(find(directory, endpoint), "DELETE", names.Name(bucket, ""), "cors")
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
         f"removed the CORS rules of {shown(bucket)}"
     )
+
+
+def _request(access: Access, method: str, name: Name, setting: str, document: bytes | None = None) -> bytes:
+    """Send a request for a setting (`cors`, `tagging`) of a bucket or an object. Returns the body of the response."""
+    link = urlsplit(presigned_link(access, method, name, _EXPIRES_S, time.time(), setting=setting))
+    with Client(access) as client:
+        return client.call(
+            method,
+            f"{link.path}?{link.query}",
+            body=None if document is None else lambda: io.BytesIO(document),
+            size=None if document is None else len(document),
+            presigned=True,
+        ).body()
+
+
+def _parse_xml(document: bytes) -> ET.Element:
+    """The root of a document of the server, without its namespace. Raises Corrupt (BadAnswer)."""
+    try:
+        root = ET.fromstring(document)  # noqa: S314 - from the cluster, and expat limits the expansion of entities
+    except ET.ParseError as error:
+        raise Corrupt("BadAnswer", f"the response of the server cannot be decoded: {error}") from error
+    for element in root.iter():
+        element.tag = element.tag.rpartition("}")[2]
+    return root

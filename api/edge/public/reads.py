@@ -2,6 +2,8 @@
 
 The origin marks the responses that may be cached (`api.access.sharing`). A cached response is used only if all its
 bytes are cached. While the edge does not hear of evictions, a cached response can only stand in for an error.
+
+The `Follower` follows the origin's evictions with one long poll, and knows whether the cached responses are current.
 """
 
 import math
@@ -14,14 +16,14 @@ import trio
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Answer, Forwarder
 from api.edge.public.cached import CachedResponse, CachedResponses, memory_of
-from api.edge.public.follower import Follower
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
 from api.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_lifetime
 from api.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
 from api.http.messages import Request, Response
 from api.http.ranges import content_range, parse_range
-from api.origin.protocol import DOWNLOAD_S, TAGS
+from api.origin.calls import EVICTIONS, Evictions
+from api.origin.protocol import DOWNLOAD_S, TAGS, decode, encode
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.memory import memory_budget
@@ -39,6 +41,50 @@ _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"
 _OF_ONE_REQUEST = ("x-amz-request-id", "x-amz-id-2")
 _WITH_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
+
+SILENT_S = 3.0
+"""Cached responses are current for this long after the last poll that was answered began. The origin answers within a
+second, so two polls fit."""
+
+_PAUSE_S = 0.1
+"""Between two polls, so that the changes of a busy bucket come in batches (chosen)."""
+
+_RETRY_S = 0.5
+
+
+class Follower:
+    """Evicts from `cached` while `run` is running."""
+
+    def __init__(self, upstream: Upstream, cached: CachedResponses) -> None:
+        self._upstream = upstream
+        self._cached = cached
+        self._cursor = Evictions("", 0, None)
+        self._current_until = -math.inf
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the edge has heard of all but the very latest changes."""
+        return trio.current_time() < self._current_until
+
+    async def run(self) -> None:
+        """Poll until cancelled. After a failure it continues at its cursor, and so misses no change."""
+        while True:
+            began = trio.current_time()
+            try:
+                message = await self._upstream.call(EVICTIONS, encode(self._cursor.revision), wait_s=2 * SILENT_S)
+                found = decode(message, Evictions)
+            except TrilithError as error:
+                self._current_until = -math.inf
+                if error.code in ("EdgeRefused", "InvalidEdgeToken"):
+                    self._cached.evict(None)
+                await trio.sleep(_RETRY_S)
+                continue
+            if found.cluster_id != self._cursor.cluster_id:  # a restored backup undoes changes, and has a new id
+                self._cached.evict(None)
+            elif found.tags != ():
+                self._cached.evict(found.tags)
+            self._cursor, self._current_until = found, began + SILENT_S
+            await trio.sleep_until(began + _PAUSE_S)
 
 
 class _Key(NamedTuple):

@@ -1,18 +1,30 @@
-"""The metrics of an edge, in the format of Prometheus. The HTTP metrics have the same names as at the origin."""
+"""The metrics of an edge, in the format of Prometheus. The HTTP metrics have the same names as at the origin.
+
+`send_reports` sends an edge's counters to the origin, for `trilith edge list`, and learns the hosts of the origin.
+"""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
+import trio
+from msgspec.structs import replace
 from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, Metric
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
+from api.edge.public.reads import PublicReads
 from api.edge.upstream.hosts import Host, Upstream
 from api.http.counters import RequestCounters, Row
 from api.operator.metrics.families import gauges, of_requests
 from api.operator.metrics.process import Requests
+from api.origin.calls import REPORT
+from api.origin.protocol import decode, encode
+from api.origin.registry import IDLE_REPORT_S, REPORT_S
 from api.server.connection_limits import Connections
+from cluster.errors import TrilithError
+from metaraft.protocol.commands.edges import EdgeReport
 
 _CACHE: tuple[Row[Cache], ...] = (
     ("trilith_edge_hit_bytes_total", "Bytes sent that were cached.", lambda cache: cache.counters.hit_bytes),
@@ -60,3 +72,25 @@ class Metrics:
         for outcome in ("hit", "partial", "miss", "bypass"):
             responses.add_metric((self.name, outcome), self.forwarder.outcomes[outcome])
         yield responses
+
+
+async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, reads: PublicReads) -> None:
+    """Report until cancelled: at once, then every `REPORT_S` if a counter has changed."""
+    began, sent, sent_at = trio.current_time(), None, 0.0
+    while True:
+        outcomes, counters, now = forwarder.outcomes, cache.counters, trio.current_time()
+        report = EdgeReport(
+            hits=outcomes["hit"],
+            misses=outcomes["miss"] + outcomes["partial"],
+            local=reads.local,
+            served_bytes=counters.hit_bytes + counters.miss_bytes,
+            fetched_bytes=counters.fetched_bytes,
+            cached_bytes=cache.store.used_bytes,
+            size_bytes=cache.store.size_bytes,
+        )
+        if report != sent or now - sent_at >= IDLE_REPORT_S:
+            with suppress(TrilithError):  # `Upstream` logs why
+                hosts = await upstream.call(REPORT, encode(replace(report, up_s=int(now - began))), wait_s=REPORT_S)
+                upstream.learn(decode(hosts, list[str]))
+                sent, sent_at = report, now
+        await trio.sleep(REPORT_S)

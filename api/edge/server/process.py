@@ -21,8 +21,7 @@ from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.cache.store import Store
 from api.edge.public.reads import PublicReads
-from api.edge.public.reports import send_reports
-from api.edge.server.metrics import Metrics
+from api.edge.server.metrics import Metrics, send_reports
 from api.edge.upstream.hosts import WAIT_S, Upstream
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response

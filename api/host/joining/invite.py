@@ -1,15 +1,18 @@
 """Lets other hosts join the cluster for a limited time, for `trilith host add` and `trilith host replace`.
 
 The command serves the invitation in its own process, so the port for joining hosts is open only while it runs.
+
+`remove_leftovers` removes the files of a member from this host after the member has moved to another host.
 """
 
 import os
 import secrets
 import shlex
+import shutil
 import ssl
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -28,7 +31,6 @@ from api.data.nodes import Nodes
 from api.host.first_start import stale_url_advice
 from api.host.joining.exchange import InvitationServer, fingerprint, make_context
 from api.host.joining.invitation import Invitation
-from api.host.joining.leftovers import remove_leftovers
 from api.host.joining.opening import one_machine
 from api.host.joining.protocol import SECRET_BYTES, Token, encode_token
 from api.host.joining.shared_secret import read_secret, shared_token
@@ -39,14 +41,18 @@ from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
 from cluster.local.hints import program, status
-from cluster.local.hosts import own_host
+from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.sections import move_member, write_members
-from cluster.local.supervisor import RUN_NAME
+from cluster.local.supervisor import RUN_NAME, ask_to_end
 from cluster.ports import host_ports
 from cluster.text import human_seconds
+from metaraft.members.folders import incarnation_of, lock_journal
+from metaraft.mirror import newer_state
 from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.client import MetaClient
 from metaraft.raft.membership import RESIZE_LEVEL
+from metaraft.server import crash_marker
+from metaraft.storage import stamp
 
 _LOCK_FILE = "invite.lock"
 
@@ -56,6 +62,11 @@ HOSTS_MIN = 3
 
 type Announce = Callable[[str], None]
 """Gets the command that the new hosts must run. That command has the secret token."""
+
+END_S = 30.0
+"""How long the former process may take to end (chosen)."""
+
+_POLL_S = 0.1
 
 
 def invite_hosts(
@@ -195,3 +206,38 @@ async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
                 raise
             return present
     return wanted
+
+
+async def remove_leftovers(config: Config, members: Iterable[MemberPlace]) -> list[str]:
+    """End the processes, and delete the folders and keys. Returns the names of these members."""
+    removed = []
+    for name, folder in _moved_away(config, members):
+        ask_to_end(Path(config.base, RUN_NAME), name)
+        with trio.move_on_after(END_S):  # otherwise the next invitation tries again
+            while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock
+                await trio.sleep(_POLL_S)
+            with lock:
+                _delete(config, name, folder)
+            removed.append(name)
+    return removed
+
+
+def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tuple[str, Path]]:
+    """The name and the folder of each member whose incarnation here is retired, and whose successor votes elsewhere."""
+    here, folders = own_host(config), {node.name: config.path(node.directory) for node in config.member}
+    for member in members:
+        folder = folders.get(member.name)
+        if folder and member.host != here and member.votes and incarnation_of(folder) in member.retired:
+            yield member.name, folder
+
+
+def _delete(config: Config, name: str, folder: Path) -> None:
+    """The operator may have put other things into the folder, even a disk, so this deletes only the member's own
+    files."""
+    (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
+    for file in (LISTEN_FILE, crash_marker.FILE, crash_marker.BEFORE, stamp.FILE, newer_state.FILE):
+        (folder / file).unlink(missing_ok=True)
+    for part in ("store", "journal"):  # the journal comes last, because the next attempt needs its incarnation
+        shutil.rmtree(folder / part, ignore_errors=True)
+    with suppress(OSError):  # not empty, or a mount point
+        folder.rmdir()

@@ -8,23 +8,31 @@
 
 After a finished takeover, this runs again only if MinIO may have run since. It then only compares MinIO's data with
 the copied state.
+
+`closed_ports` holds the server's ports during a takeover, in a process of its own, so that the copy delays no liveness
+check.
 """
 
 import math
+import mmap
 import os
 import shlex
 import shutil
+import signal
+import socket
+import ssl
 import sys
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote_plus
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from api.client.endpoint import local
@@ -33,6 +41,7 @@ from api.client.s3 import S3Client, path_of
 from api.host.folders.folder_set import FolderSet, require_rights
 from api.host.run import open_folders, run
 from api.host.spec import HostSpec
+from api.host.waiting_port import serve_waiting
 from api.importing.report import Report, Total, progress
 from api.minio.config.guards import unobeyed
 from api.minio.config.settings import given_settings
@@ -47,8 +56,10 @@ from api.minio.drives.whole import Outcome, import_volume
 from api.minio.server import settings
 from api.minio.server.steps import store_targets
 from api.minio.takeover import plan
-from api.minio.takeover.closed_ports import closed_ports
-from api.minio.takeover.losses import describe_losses, require_accepted, require_accepted_change, section
+from api.minio.takeover.child import forked
+from api.minio.takeover.plan import describe_losses, require_accepted, require_accepted_change, section
+from api.server.certificates import Certificate
+from api.server.sockets import bind
 from api.terminal import say
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
@@ -64,6 +75,8 @@ _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
 _RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
+
+_AGAIN_S = 5
 
 
 class _Copied(Refused):
@@ -267,3 +280,25 @@ def _abort_uploads(client: S3Client, bucket: str) -> None:
         for one in uploads:
             path = path_of(bucket, unquote_plus(one.value("Key") or ""))
             client.call("DELETE", path, query={"uploadId": one.value("UploadId") or ""}).body()
+
+
+@contextmanager
+def closed_ports(listens: Iterable[str], certificate: tuple[str, str] | None) -> Iterator[Callable[[int], None]]:
+    """Yields a function that sets the percentage in the responses. Raises Refused (CannotListen, BadKeys)."""
+    tls = Certificate(*certificate).context if certificate else None
+    with mmap.mmap(-1, 1) as percent, ExitStack() as running:
+        with ExitStack() as bound:
+            sockets = [bound.enter_context(bind(listen, shared=False)) for listen in listens]
+            running.enter_context(forked(partial(trio.run, _serve, sockets, tls, percent)))
+        yield partial(percent.__setitem__, 0)
+
+
+async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
+    def reason() -> str:
+        return f"Trilith is taking over the data of MinIO, and serves afterwards; {percent[0]} % are copied"
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_DFL)
+    async with trio.open_nursery() as nursery:
+        for one in sockets:
+            nursery.start_soon(serve_waiting, one, reason, _AGAIN_S, tls)

@@ -7,8 +7,7 @@ from typing import get_args
 from api.data.layout import grouped
 from api.http.counters import Row
 from api.operator.schema import MemberFacts
-from api.operator.status import newer_state
-from api.operator.status.report import FAILING_S, Report, Survey
+from api.operator.status.report import FAILING_S, Report, Survey, listed
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
 MENDED_S = 7 * 86400.0
@@ -27,7 +26,7 @@ def read(survey: Survey, report: Report) -> None:
     for member in members:
         if member.mirror is not None:
             _report_faults(member, member.mirror, report)
-    newer_state.read(survey, report)
+    _report_newer_state(survey, report)
     names = grouped(list(mirrors), lambda name: mirrors[name].state)
     current = {name: mirrors[name] for name in names.get("current", ())}
     shared = [name for name, one in current.items() if one.shares_drive]
@@ -59,3 +58,25 @@ def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) ->
         text = mended.describe(name) + ("" if mended.is_copy else "; check its drive")
         is_plain = mended.is_copy and not mended.doubt
         report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=mended.time_ms)
+
+
+def _report_newer_state(survey: Survey, report: Report) -> None:
+    """Say that no space is freed because a drive has, or may have, a newer state of the metadata. Name the reason and
+    both ways out."""
+    members = survey.facts.members
+    for member in members:
+        for folder in member.mirror.ahead if member.mirror else ():
+            text = (
+                f"the folder of {member.name} was set back, or a drive is from a copy that was started. The mirror "
+                f"{folder} has changes that {member.name} lacks, so no space is freed: to give them up, delete that "
+                "mirror; to get them in place of the member's, stop the cluster and recover"
+            )
+            report.add("degraded", text, "recover", "--from", folder, host=member.host, node=member.name)
+    unsure = [one for one in members if one.role == "unreachable" or (one.mirror and one.mirror.awaited)]
+    disks = sorted({disk for one in unsure if one.mirror for disk in one.mirror.awaited})
+    if disks and 2 * len(unsure) >= len(members):
+        text = (
+            f"no space is freed for up to a day, because newer metadata may be on {listed(disks)}, unreadable since a "
+            "start: mount the drive, or else replace or remove the disk"
+        )
+        report.add("degraded" if any(node.nearly_full for node in survey.daemons) else "advice", text, "disk", "list")

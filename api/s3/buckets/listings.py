@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from urllib.parse import quote, urlencode
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call
@@ -17,24 +18,27 @@ from api.http.messages import Response
 from api.http.version_ids import id_of, parse_version
 from api.operations.buckets import Buckets
 from api.operations.listings import Listing
-from api.operations.search import readable
+from api.operations.search import Readable, readable
 from api.operations.values import parse_upload_id
 from api.s3.formats import listing_xml
 from api.s3.formats.continuation_tokens import decode_token, encode_token
-from api.s3.formats.listed_metadata import metadata_elements
+from api.s3.formats.headers import METADATA
 from api.s3.formats.listing_parameters import ListParameters, parse_marker, parse_parameters, parse_text
 from api.s3.formats.regions import Regions
+from api.s3.protocol import xml
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import Version, Which
 from metaraft.protocol.new_ids import new_id
 from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_in
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectsFound, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
 _POSITION = re.compile("@[0-9a-f]{16}")
+
+_ELEMENT_NAME = re.compile(r"[A-Za-z][A-Za-z0-9._-]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,3 +225,18 @@ def _upload_marker(text: str) -> bytes:
         return parse_upload_id(text)
     except Refused:
         raise invalid_argument("upload-id-marker", text, "Invalid uploadId marker") from None
+
+
+def metadata_elements(version: Version, readable: Readable) -> str:
+    """What MinIO's `metadata=true` adds to an entry: the headers and tags that the caller may read. Each header is an
+    element of its own name, so one whose name XML does not allow is left out."""
+    elements = ""
+    if readable.headers:
+        headers = {"content-type": version.content_type, **version.headers}
+        for name, value in version.user_metadata.items():
+            headers["-".join(word.capitalize() for word in (METADATA + name).split("-"))] = value
+        names = filter(_ELEMENT_NAME.fullmatch, headers)
+        elements = xml.group("UserMetadata", *(xml.element(name, xml.readable(headers[name])) for name in names))
+    if readable.tags and version.tags:
+        elements += xml.element("UserTags", urlencode(version.tags, quote_via=quote))
+    return elements

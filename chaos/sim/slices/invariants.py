@@ -16,7 +16,7 @@ import trio
 
 from chaos.sim.chunks.metadata import State
 from chaos.sim.chunks.world import World
-from metaraft.check.slices import wrong_shares
+from metaraft.check.features import wrong_shares
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.replication import NoteLinkError
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare

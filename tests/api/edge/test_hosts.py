@@ -5,7 +5,7 @@ import ssl
 import pytest
 import trio
 
-from api.edge.public import reports
+from api.edge.server import metrics
 from api.edge.upstream.hosts import Upstream
 from api.origin import calls
 from cluster.local.public import AUTHORITY_PATH
@@ -19,11 +19,11 @@ async def test_an_edge_follows_the_hosts_of_its_cluster(tmp_path, monkeypatch):
     names = ["127.0.0.1", "127.0.0.2"]
     monkeypatch.setattr(calls, "disks_in_use", lambda _space: names)
     monkeypatch.setattr(calls, "host_of_disk", str)
-    monkeypatch.setattr(reports, "IDLE_REPORT_S", 0)
+    monkeypatch.setattr(metrics, "IDLE_REPORT_S", 0)
     async with running_cluster() as cluster, trio.open_nursery() as nursery:
         listening, learn, added = trio.Event(), Upstream.learn, OriginHost(cluster, nursery)
         monkeypatch.setattr(Upstream, "learn", lambda *given: listening.is_set() and learn(*given))
-        monkeypatch.setattr(reports, "REPORT_S", 1)
+        monkeypatch.setattr(metrics, "REPORT_S", 1)
         async with running_edge(cluster, tmp_path) as edge:
             added.address = f"127.0.0.2:{edge.hosts[0].address.rpartition(':')[2]}"
             await added.start()

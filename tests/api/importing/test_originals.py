@@ -12,8 +12,7 @@ import pytest
 from api.client.s3 import S3Client
 from api.importing.buckets import NEW_IDS, WITHOUT_ORIGINALS
 from api.importing.listing import versions_of
-from api.importing.room import Sizes, disk_bytes
-from api.importing.run import Options, plan_import, run_import
+from api.importing.run import Options, Sizes, disk_bytes, plan_import, run_import
 from api.importing.settings import set_versioning
 from api.importing.source import SourceStore
 from api.importing.transfer import Transfer

@@ -16,7 +16,7 @@ from api.operations.objects import Objects
 from api.steward import report_steps
 from chaos.bench.listings import write_objects
 from cluster.errors import OutcomeUnknown
-from metaraft.check.inventory import wrong_inventory_rows
+from metaraft.check.features import wrong_inventory_rows
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.rows.schema import Kind
 from metaraft.state import inventory as state

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from metaraft.backup.restore import reset
-from metaraft.check.backups import wrong_backups
+from metaraft.check.features import wrong_backups
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.backups import (
     DESTINATIONS_MAX,

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.replication import wrong_backlogs
+from metaraft.check.features import wrong_backlogs
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetTags

@@ -10,8 +10,8 @@ from click.testing import CliRunner, Result
 
 from api.admin.hosts.places import MemberPlace
 from api.cli.main import main
-from api.cli.monitoring import targets
-from api.cli.monitoring.targets import find_targets, unreachable
+from api.cli.monitoring import commands
+from api.cli.monitoring.commands import find_targets, unreachable
 from api.host.joining.invitation import config_for
 from api.operator.metrics.token import derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
@@ -32,7 +32,7 @@ CHUNKDS = [facts_of(ChunkdFacts, name=f"chunk-{number}", host=host) for number, 
 @pytest.fixture
 def second_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
     """The configuration that `join` writes on the second host, which this machine then is."""
-    for module in (hosts, targets):
+    for module in (hosts, commands):
         monkeypatch.setattr(module, "is_this_host", lambda name: name == HOSTS[1])
     members = tuple(
         MemberConfig(name=f"meta-{slot}", slot=slot, incarnation="1", listen=f"tcp:{HOSTS[0]}:901{slot}", directory="m")

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from api.edge.public import follower, reads
+from api.edge.public import reads
 from metaraft.protocol.commands.buckets import SetBucketEncryption
 from metaraft.protocol.commands.edges import RemoveEdge
 from metaraft.protocol.commands.rewrites import EncryptExisting
@@ -26,7 +26,7 @@ SITE = "default.s3-website.localhost"
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """A busy machine must not look like a silent origin."""
-    monkeypatch.setattr(follower, "SILENT_S", 600)
+    monkeypatch.setattr(reads, "SILENT_S", 600)
     monkeypatch.setattr(reads, "BRIDGE_AFTER_S", 600)
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from api.admin.hosts.places import MemberPlace
-from api.host.joining import leftovers
+from api.host.joining import invite
 from cluster.config import TcpAddress
 from cluster.local.create import Shape, _plan
 
@@ -16,8 +16,8 @@ async def test_only_a_retired_folder_whose_successor_votes_elsewhere_is_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = _plan(tmp_path, Shape(members=5), None)
-    monkeypatch.setattr(leftovers, "own_host", lambda _: "10.0.0.1")
-    monkeypatch.setattr(leftovers, "incarnation_of", lambda folder: "old" if (folder / "journal").exists() else "")
+    monkeypatch.setattr(invite, "own_host", lambda _: "10.0.0.1")
+    monkeypatch.setattr(invite, "incarnation_of", lambda folder: "old" if (folder / "journal").exists() else "")
     for member in config.member:
         (tmp_path / member.name / "journal").mkdir(parents=True)
     members = [
@@ -26,11 +26,11 @@ async def test_only_a_retired_folder_whose_successor_votes_elsewhere_is_deleted(
         MemberPlace("meta-3", ELSEWHERE, retired=("old",), votes=False),
         MemberPlace("meta-4", ELSEWHERE, retired=("older",)),
     ]
-    assert await leftovers.remove_leftovers(config, members) == ["meta-2"]
-    assert await leftovers.remove_leftovers(config, members) == []
+    assert await invite.remove_leftovers(config, members) == ["meta-2"]
+    assert await invite.remove_leftovers(config, members) == []
     assert [member.name for member in config.member if not config.path(member.directory).exists()] == ["meta-2"]
 
     disk = tmp_path / "meta-3" / "disk"
     disk.mkdir()
-    assert await leftovers.remove_leftovers(config, [MemberPlace("meta-3", ELSEWHERE, retired=("old",))]) == ["meta-3"]
+    assert await invite.remove_leftovers(config, [MemberPlace("meta-3", ELSEWHERE, retired=("old",))]) == ["meta-3"]
     assert [*disk.parent.iterdir()] == [disk]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from api.host.joining import admission, newcomer
+from api.host.joining import autojoin, newcomer
 from api.host.joining.autojoin import WaitingPort
 from api.host.joining.newcomer import Arrival, is_empty
 from api.host.joining.peers import Peers, why_not_founder
@@ -118,9 +118,9 @@ async def test_a_host_counts_as_removed_if_it_has_neither_keys_nor_nodes(monkeyp
     entries = [KeyEntry(NodeKey("api", "api", one.encode()), one, 1, b"", b"", withdrawn[one]) for one in withdrawn]
     space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "zone", 100, address="tcp:half-replaced:9010"),))
     nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
-    monkeypatch.setattr(admission, "read_members", returns([]))
-    monkeypatch.setattr(admission, "read_registry", returns(Registry(entries=tuple(entries))))
-    assert await admission.read_known_hosts(None, None, nodes) == ({"half-replaced"}, {"removed"})
+    monkeypatch.setattr(autojoin, "read_members", returns([]))
+    monkeypatch.setattr(autojoin, "read_registry", returns(Registry(entries=tuple(entries))))
+    assert await autojoin.read_known_hosts(None, None, nodes) == ({"half-replaced"}, {"removed"})
 
 
 async def test_a_waiting_host_is_live_and_refuses_all_else_with_its_reason():

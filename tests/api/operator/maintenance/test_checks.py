@@ -10,7 +10,7 @@ from api.admin import requested_checks as checks
 from api.admin import requested_work
 from api.admin.requested_work import CHECK, RequestedWork
 from api.admin.schema import CheckOutcome, CheckRequest
-from api.cli.check import remote
+from api.cli.check import command as check_command
 from api.operator.maintenance import slow_work
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
@@ -68,7 +68,7 @@ async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(m
         raise Unavailable("ConnectionLost", "cut")
 
     monkeypatch.setattr(slow_work._Run, "pieces", cut_once)
-    monkeypatch.setattr(remote, "POLL_S", 0)
+    monkeypatch.setattr(check_command, "POLL_S", 0)
     async with commands() as (trilith, cluster), served(cluster, operator=True) as port:
         check = partial(trilith, "check", "--endpoint", port.endpoint)
         assert "keeps no check" in (await check("--latest", code=1)).stderr
