@@ -63,6 +63,6 @@ class Answer(Response):
         return self._pieces
 
 
-def refused_answer(status: int, code: str, message: str = "") -> Refused:
+def refused_answer(status: int, code: str) -> Refused:
     """The error for an error response of S3."""
-    return Refused(code, message or code, detail={"status": str(status), "store": "source"})
+    return Refused(code, code, detail={"status": str(status), "store": "source"})

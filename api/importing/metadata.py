@@ -13,7 +13,7 @@ from api.importing.source_settings import read_acl
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
 from api.s3.protocol.unsupported_headers import SNOWBALL
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.locks import Lock
 
@@ -72,12 +72,9 @@ def _if_shown(what: str, lost: list[str]) -> Iterator[None]:
 
 
 def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
-    try:
+    tags = None
+    with suppress_refused("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty set instead
         tags = client.document(path, which | {"tagging": ""}).find("TagSet")
-    except Refused as error:
-        if error.code not in ("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty set instead
-            raise
-        return {}
     return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
 
 

@@ -1,6 +1,6 @@
 """Plans and runs an import from any source. Nothing here prints.
 
-A plan also says whether the copies of a plan fit into this cluster, and into the quotas of its buckets.
+A plan also says whether the copies fit into this cluster, and into the quotas of its buckets.
 """
 
 import contextlib

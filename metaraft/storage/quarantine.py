@@ -5,11 +5,11 @@ again. The file is in the database's folder and goes with it when the member is 
 """
 
 import contextlib
-from collections.abc import Iterator
 from pathlib import Path
 
 from cluster.disk import write_file
 from cluster.errors import Corrupt
+from cluster.process import leaves
 
 FILE = "condemned"
 
@@ -25,7 +25,7 @@ def quarantine(store: Path, why: str) -> None:
 
 def quarantine_if_corrupt(store: Path, failures: BaseException) -> None:
     """Quarantine the database if corrupt rows caused any of these failures."""
-    for cause in _causes(failures):
+    for cause in (error.__cause__ for error in leaves(failures)):
         if isinstance(cause, Corrupt) and cause.code in CORRUPTION_CODES:
             quarantine(store, str(cause))
             return
@@ -46,11 +46,3 @@ def refuse_quarantined(store: Path) -> None:
     """Raises Corrupt (StoreCondemned) for a database that is quarantined."""
     if why := quarantine_reason(store):
         raise Corrupt("StoreCondemned", f"{why} (found earlier; the database is quarantined by {store / FILE})")
-
-
-def _causes(error: BaseException) -> Iterator[BaseException | None]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _causes(inner)
-    else:
-        yield error.__cause__

@@ -42,10 +42,10 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
     return name
 
 
-def add_member(config: Config, name: str, address: str, observer: Observer = UNOBSERVED) -> Config:
-    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. Returns
-    the new configuration. Raises Refused if the cluster cannot take this member (LevelTooLow, SlotTaken,
-    TooManyMembers), and Unavailable without a leader."""
+def add_member(config: Config, name: str, address: str, observer: Observer = UNOBSERVED) -> None:
+    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. Raises
+    Refused if the cluster cannot take this member (LevelTooLow, SlotTaken, TooManyMembers), and Unavailable without a
+    leader."""
     slot = added_slot(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
@@ -53,7 +53,7 @@ def add_member(config: Config, name: str, address: str, observer: Observer = UNO
         raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
     node = added_member(slot, address)
 
-    async def act(operator: Operator) -> Config:
+    async def act(operator: Operator) -> None:
         await operator.client.require_level(RESIZE_LEVEL, "Adding a member")
         membership, plan = (await operator.leader()).in_force, noted(config, node)
         if plan is None and not membership.is_assigned(slot, incarnation_of(config.path(node.directory))):
@@ -62,31 +62,30 @@ def add_member(config: Config, name: str, address: str, observer: Observer = UNO
         if plan is not None:
             await Replacement(operator, node, plan, observer.note).run()
         observer.note(describe_voters(operator.config, await promote_joining(operator)))
-        return write_members(config.base, operator.config)
+        write_members(config.base, operator.config)
 
     with sole_command(config, node):
-        return operate_members(config, act)
+        operate_members(config, act)
 
 
-def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> Config:
-    """Remove a member, and end its process if it runs on this host. Returns the new configuration. Raises Refused
-    (LevelTooLow, UnknownNode, LastMember, CostsQuorum), and Unavailable without a leader."""
+def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
+    """Remove a member, and end its process if it runs on this host. Raises Refused (LevelTooLow, UnknownNode,
+    LastMember, CostsQuorum), and Unavailable without a leader."""
     membership = operate_members(config, Operator.leader).in_force
     if (slot := _known(config, membership, name).slot) in membership.assignments:
         left = len(membership.changed(RemoveSlot(slot), 0).assignments)
         observer.note(f"{name} leaves the cluster, and cannot return; {left} of the members remain")
         observer.confirm()
 
-    async def act(operator: Operator) -> Config:
+    async def act(operator: Operator) -> None:
         node = _known(config, (await operator.leader()).in_force, name)
         observer.note(describe_voters(operator.config, await remove_slot(operator, node.slot)))
         if (folder := config.path(node.directory)).exists():
             observer.note(f"the folder {folder} can be deleted")
-        return write_members(config.base, operator.config)
+        write_members(config.base, operator.config)
 
-    changed = operate_members(config, act)
+    operate_members(config, act)
     ask_to_end(Path(config.base, RUN_NAME), name)
-    return changed
 
 
 async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> RemovalPlan:

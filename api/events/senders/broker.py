@@ -32,10 +32,6 @@ class BrokerUrl:
     options: Mapping[str, str]
 
 
-def address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def parse_url(url: str, *, form: str, port: int, options: Collection[str] = ()) -> BrokerUrl:
     """Split a URL, whose servers have `port` unless they name one. `form` shows the operator a right URL."""
     rest, _, query = url.partition("://")[2].partition("?")

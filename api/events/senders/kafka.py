@@ -11,11 +11,12 @@ from functools import partial
 from confluent_kafka import KafkaError, Producer
 
 from api.events.senders import Destination, Message, Sender
-from api.events.senders.broker import BrokerError, BrokerUrl, address, in_thread, invalid_url, parse_url, set_if_pending
+from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
 from cluster.errors import Refused
 from cluster.limits import BROKER_WAIT_S
 from cluster.outside_proxy import further_authorities
 from cluster.outside_tls import outside_context
+from cluster.ports import join_listen
 
 _FORM = "kafka://HOST[:PORT][,HOST...]/TOPIC[?sasl=SCRAM-SHA-512], or kafkas://... for TLS"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
@@ -41,7 +42,7 @@ def check(destination: Destination) -> BrokerUrl:
 def _settings(to: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
     tls = to.url.startswith("kafkas:")
     settings: dict[str, str | int | bool] = {
-        "bootstrap.servers": ",".join(address(*server) for server in url.servers),
+        "bootstrap.servers": ",".join(join_listen(*server) for server in url.servers),
         "client.id": "trilith",
         "security.protocol": ("sasl_" if to.user else "") + ("ssl" if tls else "plaintext"),
         "enable.idempotence": True,  # which implies acks=all, and keeps the order over retries

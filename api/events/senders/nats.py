@@ -22,10 +22,11 @@ from nats.errors import Error, NoServersError
 from nats.js.errors import NoStreamResponseError
 
 from api.events.senders import Destination, Message, Sender
-from api.events.senders.broker import BrokerError, BrokerUrl, address, in_thread, invalid_url, parse_url
+from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url
 from api.events.senders.relay import route_to
 from api.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
+from cluster.ports import join_listen
 
 _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
@@ -87,7 +88,7 @@ class _Connection:
         to = self._destination
         try:
             await self._client.connect(
-                f"nats://{address(host, port)}",
+                f"nats://{join_listen(host, port)}",
                 name="trilith",
                 tls=tls_context(to.ca, to.certificate) if to.url.startswith("natss:") else None,
                 tls_hostname=self._server[0],

@@ -10,16 +10,16 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-from api.events.senders.broker import address
 from api.outbound.tunnel import open_stream
 from cluster.limits import BROKER_WAIT_S, KIB
 from cluster.outside_proxy import proxy_for
+from cluster.ports import join_listen
 
 
 @asynccontextmanager
 async def route_to(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
     """The host and port at which one connection reaches a server, if it begins within this context. Raises OSError."""
-    if proxy_for(f"//{address(host, port)}") is None:
+    if proxy_for(f"//{join_listen(host, port)}") is None:
         yield host, port
         return
     tunnel = await asyncio.to_thread(trio.run, _open_tunnel, host, port)

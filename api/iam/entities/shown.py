@@ -18,38 +18,31 @@ from metaraft.protocol.iam.model import (
 )
 
 
-def user(shown: User, boundary: ManagedPolicy | None = None) -> str:
-    """The content of `User`."""
+def _identity(kind: str, shown: User | Group | Role | InstanceProfile, entity_id: str) -> str:
+    """The elements with which these entities begin."""
     return (
         element("Path", shown.path)
-        + element("UserName", shown.name)
-        + element("UserId", shown.canonical_id)
+        + element(f"{kind}Name", shown.name)
+        + element(f"{kind}Id", entity_id)
         + element("Arn", arn_of(shown))
         + time("CreateDate", shown.created_ms)
-        + _boundary(boundary)
-        + (tags(shown.tags) if shown.tags else "")
     )
+
+
+def user(shown: User, boundary: ManagedPolicy | None = None) -> str:
+    """The content of `User`."""
+    return _identity("User", shown, shown.canonical_id) + _boundary(boundary) + (tags(shown.tags) if shown.tags else "")
 
 
 def group_(shown: Group) -> str:
     """The content of `Group`."""
-    return (
-        element("Path", shown.path)
-        + element("GroupName", shown.name)
-        + element("GroupId", shown.group_id)
-        + element("Arn", arn_of(shown))
-        + time("CreateDate", shown.created_ms)
-    )
+    return _identity("Group", shown, shown.group_id)
 
 
 def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
     """The content of `Role`."""
     return (
-        element("Path", shown.path)
-        + element("RoleName", shown.name)
-        + element("RoleId", shown.role_id)
-        + element("Arn", arn_of(shown))
-        + time("CreateDate", shown.created_ms)
+        _identity("Role", shown, shown.role_id)
         + element("AssumeRolePolicyDocument", encoded(document_of(shown.trust_policy)))
         + (element("Description", shown.description) if shown.description else "")
         + element("MaxSessionDuration", shown.session_s_max)
@@ -61,11 +54,7 @@ def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
 def profile(shown: InstanceProfile, its_role: Role | None) -> str:
     """The content of `InstanceProfile`."""
     return (
-        element("Path", shown.path)
-        + element("InstanceProfileName", shown.name)
-        + element("InstanceProfileId", shown.profile_id)
-        + element("Arn", arn_of(shown))
-        + time("CreateDate", shown.created_ms)
+        _identity("InstanceProfile", shown, shown.profile_id)
         + members("Roles", [] if its_role is None else [role(its_role)])
         + (tags(shown.tags) if shown.tags else "")
     )

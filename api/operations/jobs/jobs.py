@@ -17,7 +17,7 @@ from api.operations.jobs.batches import Batch, Batches
 from api.operations.listings import listing_until
 from api.operations.names import check_bucket
 from api.operations.permissions.bucket_access import BucketAccess
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -181,13 +181,10 @@ class Jobs:
 
     async def _may_list(self, scope: Scope, acting: Acting) -> bool:
         quiet = Acting(replace(acting.call, notes=Notes(), admitted={}, rows={}), acting.context)
-        try:
+        with suppress_refused("AccessDenied", "Unauthorized", "NoSuchBucket"):
             await self.require_source(scope.bucket, scope.prefix, quiet, reads_snapshots=scope.point is not None)
-        except Refused as error:
-            if error.code not in ("AccessDenied", "Unauthorized", "NoSuchBucket"):
-                raise
-            return False
-        return True
+            return True
+        return False
 
 
 def _no_keys(scope: Scope) -> Refused:

@@ -47,7 +47,6 @@ def test_a_wrong_url_is_refused_with_its_cause(url, reason):
 def test_a_url_names_several_servers_and_an_encoded_path():
     url = broker.parse_url("amqp://one,[::1]:7/%2F?queue=a%20b", form="", port=5, options=["queue"])
     assert url == broker.BrokerUrl((("one", 5), ("::1", 7)), "/", {"queue": "a b"})
-    assert broker.address("::1", 7) == "[::1]:7"
 
 
 @pytest.mark.parametrize(("kind", "module"), [("kafka", "confluent_kafka"), ("nats", "nats"), ("amqp", "pika")])
