@@ -4,7 +4,7 @@ An item is a group of `HOST_FILES`, or one setting. Its content is the contents 
 JSON. Processes read the files, as they do on a single machine.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -96,14 +96,14 @@ def _write_files(config: Config, name: str, contents: Contents) -> None:
             file.unlink(missing_ok=True)
         elif not file.exists() or file.read_bytes() != content:
             if name == CLUSTER_KEY:
-                _keep_unknown_key(file, ClusterKeys.decode(content.decode()))
+                keep_unknown_key(file, ClusterKeys.decode(content.decode()).all)
             file.parent.mkdir(mode=0o700, exist_ok=True)
             write_file(file, content, 0o644 if file.suffix == ".pem" else 0o600)
 
 
-def _keep_unknown_key(file: Path, wanted: ClusterKeys) -> None:
-    """Keep a copy of the file if the new keys lack its current key, because what that key encrypted is lost with it."""
+def keep_unknown_key(file: Path, wanted: Collection[bytes] = ()) -> None:
+    """Keep a copy of the file if the `wanted` keys lack its current key, because what it encrypted is lost with it."""
     with suppress(Refused):  # the file has no key
         present = read_cluster_keys(file)
-        if present.current not in wanted.all:
+        if present.current not in wanted:
             write_file(file.with_name(f"{file.name}.{key_id(present.current).hex()}"), present.encode(), 0o600)

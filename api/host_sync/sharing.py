@@ -11,7 +11,6 @@ and keeps a copy of its cluster keys. If the log lacks such an item, the host re
 """
 
 import os
-import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -21,7 +20,7 @@ import trio
 from blake3 import blake3
 
 from api.host_sync.envelope import KEY_FILE, Recipient, seal
-from api.host_sync.items import SETTING, files_of, has_item, read_item, write_items
+from api.host_sync.items import SETTING, files_of, has_item, keep_unknown_key, read_item, write_items
 from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
@@ -146,7 +145,7 @@ def forget_items(config: Config, names: Collection[str]) -> None:
     with _locked(config):
         record = _read_applied(config)
         if CLUSTER_KEY in names and (file := files_of(config, CLUSTER_KEY)[0]).exists():
-            write_file(file.with_name(f"{file.name}.replaced-{time.time_ns()}"), file.read_bytes(), 0o600)
+            keep_unknown_key(file)
         for name in names:
             record.versions.pop(name, None)
         _write_applied(config, record)

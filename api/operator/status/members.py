@@ -104,7 +104,7 @@ def _report_histories(survey: Survey, report: Report) -> set[int]:
     if not forks and (names := [members[slot].name for slot in members if rivals[slot] and members[slot].up]):
         text = (
             f"{listed(names)} have different histories, because a copy of this cluster has run on its own, and no side "
-            "has the majority: start the other members, or stop the copy's"
+            "has the majority: start the other members; if all run already, stop the host that is from the copy"
         )
         report.add("degraded", text)
     for one in survey.members:
