@@ -387,7 +387,7 @@ def test_the_drive_of_the_mirror_hangs(site):
     assert "/disk" in site.follow()
 
 
-@mends("newer_state", "was set back", "recover --from")
+@mends("mirrors", "was set back", "recover --from")
 def test_the_folders_of_the_members_are_set_back(site):
     site.start(command="up", drives=3)
     site.servers[0].running.wait_for("is ready")
@@ -413,7 +413,7 @@ def test_the_folders_of_the_members_are_set_back(site):
     assert site.http.s3("GET", "/files/later").body == body
 
 
-@mends("newer_state", "no space is freed", "disk list")
+@mends("mirrors", "no space is freed", "disk list")
 def test_the_drive_of_the_mirror_is_missing_at_a_start(site):
     drives = start(site)
     drives[0].free_bytes = NEARLY_FULL

@@ -70,6 +70,28 @@ def test_a_member_differs_from_the_others(site):
     site.follow("--yes")
 
 
+@mends("members", "is from a copy", "member replace")
+def test_a_member_is_from_a_fork(site):
+    site.start(command="up")
+    nodes = [*site.folder.glob("meta-?"), site.folder / "disk"]
+    with site.stopped():
+        for node in nodes:
+            shutil.copytree(node, site.folder / f"original-{node.name}")
+    site.wait_ok()
+    site.put("of-the-fork")
+    with site.stopped():
+        for node in nodes:
+            node.rename(site.folder / f"fork-{node.name}")
+            (site.folder / f"original-{node.name}").rename(node)
+    site.wait_ok()
+    site.put("of-the-original")
+    with site.stopped():
+        shutil.rmtree(site.folder / "meta-3")
+        (site.folder / "fork-meta-3").rename(site.folder / "meta-3")
+    site.follow("--yes")
+    assert [site.http.s3("GET", f"/files/of-the-{side}").status for side in ("original", "fork")] == [200, 404]
+
+
 @mends("services", "is down", "process restart")
 def test_a_steward_hangs(site):
     site.start()
