@@ -70,7 +70,8 @@ _DEFAULTS = Options()
 
 @dataclass(slots=True)
 class Sizes:
-    """The versions that one bucket lacks. `small_bytes` are in versions that even a coded bucket keeps as replicas."""
+    """The versions that one bucket lacks. `small_bytes` is the size of the versions that are too small to be coded,
+    and so are stored as replicas in every bucket."""
 
     name: str
     objects: int = 0
@@ -294,7 +295,7 @@ def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]
 
 
 def disk_bytes(sizes: Sizes, copies: int, coded: str) -> int:
-    """The space on all disks together, with so many `copies` or with a coding like `4+2`."""
+    """The space that the versions need on all disks, either as `copies` replicas or with a coding like `4+2`."""
     data, parity = map(int, coded.split("+")) if coded else (1, copies - 1)
     replicated = sizes.small_bytes + sizes.objects * _ROW_BYTES
     return replicated * (1 + parity) + (sizes.bytes - sizes.small_bytes) * (data + parity) // data

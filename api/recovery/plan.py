@@ -78,7 +78,8 @@ def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
 
 
 def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
-    """Leave out the sources that most others contradict. A higher term or a later time may be that of a fork."""
+    """Leave out the sources that most others contradict. Terms and times decide nothing, because a fork may have the
+    higher term and the later time."""
     forks, is_decided = outvoted(sources, MetadataSource.differs)
     if not is_decided:
         ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)

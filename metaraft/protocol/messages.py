@@ -222,7 +222,7 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     is_large: bool = False
     """Whether small objects should stay out of its database (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
     may_be_fork: bool = False
-    """Whether the membership may be that of another history, so that a client must not adopt it."""
+    """Whether the member may be from a fork of the cluster. A client must not adopt its membership then."""
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):

@@ -50,7 +50,7 @@ _KEY_AT = HEADER.size + NODE.size  # from a pointer to its key; the size of the 
 _LOWER, _UPPER, _POINTERS = 10, 11, 12  # words of a page: the bytes of its pointers, its first node, the first pointer
 
 _BRANCHES_KEPT = 1024
-"""Branches that stay parsed (chosen: those of a database of 200 MB, in 4 MB of memory)."""
+"""How many branch pages stay parsed (chosen: a database of 200 MB has about this many, and they take 4 MB)."""
 
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
@@ -59,7 +59,7 @@ _LENGTH = ctypes.c_ssize_t()  # its second result, which nobody reads
 type _Branch = tuple[object, list[bytes], array[int]]
 
 type Root = tuple[int, int, int]
-"""The tree that one transaction has committed: its depth, its first page, and the last page of the file."""
+"""The depth and the root page of the tree that a transaction has committed, and the last page of the file."""
 
 
 class Tree:

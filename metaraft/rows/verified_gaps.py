@@ -106,7 +106,8 @@ class GapVerifyingReader:
 
 
 class GapVerifyingRows(LmdbRows):
-    """`Rows` in one write transaction. The `gaps` are those of the last commit, whose pages are not overwritten yet."""
+    """`Rows` in one write transaction. `gaps` verifies the tree of the last commit, because LMDB does not overwrite
+    the pages of that tree during this transaction."""
 
     def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: Gaps) -> None:
         super().__init__(txn, set_hash)

@@ -1,4 +1,4 @@
-"""Compares a member's history with those of the other members, before it sends them any message of Raft.
+"""A member compares its history with each other member's history, before it sends that member a message of Raft.
 
 * A member of another history (`metaraft.raft.history`) gets no message. So neither side can elect or lead the other.
 * A member that a majority contradicts is the fork. It ends, and its files stay as they are.

@@ -81,8 +81,8 @@ def read_applied(rows: Reader) -> Applied:
 
 
 def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
-    """The stored landmarks. A restored cluster begins a new history, so those of another cluster do not count. Raises
-    Corrupt (RowRot)."""
+    """The stored landmarks. A restored cluster begins a new history, so landmarks that were stored under another
+    cluster id are ignored. Raises Corrupt (RowRot)."""
     owner, landmarks = _decode_landmarks(row) if (row := rows.get(LANDMARKS_KEY)) else ("", ())
     return landmarks if owner == cluster_id else ()
 

@@ -203,7 +203,7 @@ class Folder:
             write_copy(self.path, copy)
 
     def settle(self, copy: Copy) -> None:
-        """Write only `cluster.copy`. The files in `copy` must be those of the last `store`."""
+        """Write only `cluster.copy`. The last call of `store` must have written the same files as `copy` has."""
         _require_same(self.path, self._scan.identity)
         write_copy(self.path, copy)
 

@@ -141,8 +141,8 @@ class _Reading:
 
     @property
     def _may_be_opaque(self) -> bool:
-        """Whether the ETag may be no MD5. `minio --no-compat` writes random ETags that look like those of uploads, and
-        only the hashes of the shards can verify such a version."""
+        """Whether the ETag may differ from the content's MD5. `minio --no-compat` writes random ETags that look like
+        the ETags of multipart uploads. Only the hashes of the shards can verify such a version."""
         return self.object.stored.coding is not None and ("-" in self._etag or not self.object.has_md5)
 
     def answer(self, query: Mapping[str, str], asked: Mapping[str, str]) -> Answer:
