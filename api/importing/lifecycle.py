@@ -31,13 +31,29 @@ def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[
         left_out += [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
         node.children = [child for child in node.children if child.name != "ID" and not _is_empty_action(child)]
         node.children.append(xml.Node("ID", name))
+        left_out += _strip_refused(node)
         if any(node.find(action) for action in _ACTIONS):
-            try:
-                rules += parse_configuration(xml.Node(ROOT, children=[node])).rules
-            except Refused as error:
-                left_out = [f"all of it: {error.message.partition(': ')[2]}"]
+            rules += _parsed(node)
         lines += (f"lifecycle rule {name!r}: {why}" for why in left_out)
     return write_configuration(Configuration(tuple(rules))) if rules else b"", lines
+
+
+def _parsed(rule: xml.Node) -> tuple[Rule, ...]:
+    return parse_configuration(xml.Node(ROOT, children=[rule])).rules
+
+
+def _strip_refused(rule: xml.Node) -> list[str]:
+    """Remove and name each action that this cluster refuses together with the conditions and the earlier actions."""
+    actions, lines = [child for child in rule.children if child.name in _ACTIONS], []
+    rule.children = [child for child in rule.children if child.name not in _ACTIONS]
+    for action in sorted(actions, key=lambda one: one.name in _TRANSITIONS):
+        rule.children.append(action)
+        try:
+            _parsed(rule)
+        except Refused as error:
+            rule.children.pop()
+            lines.append(f"its {action.name}: {error.message.partition(': ')[2]}")
+    return lines
 
 
 def _strip(node: xml.Node) -> list[str]:

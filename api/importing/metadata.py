@@ -19,6 +19,9 @@ from metaraft.protocol.locks import Lock
 
 ENCRYPTION = "x-amz-server-side-encryption"
 
+OF_MINIO = "x-minio-meta-"
+"""The beginning of a second kind of user metadata, which only MinIO stores."""
+
 
 def describe(
     response: Response, client: S3Client, path: str, which: dict[str, str], *, has_acls: bool, has_lock: bool
@@ -92,6 +95,8 @@ def _lost(headers: Mapping[str, str]) -> Iterator[str]:
     """Features of an object that this cluster does not have."""
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
+    if any(name.startswith(OF_MINIO) for name in headers):
+        yield f"the headers {OF_MINIO}..., which S3 does not have"
 
 
 def hidden_parts(source: S3Client, bucket: str, version: Version, *, has_lock: bool) -> Iterator[str]:

@@ -95,6 +95,7 @@ class Settings:
         if is_open := found.is_open and not behaviour.allows_every_origin(self._target, ""):
             found.documents["cors"] = behaviour.OPEN_CORS
         self.differences |= dict.fromkeys(behaviour.differences(self._source, self._target, bucket, is_open=is_open))
+        self.differences |= dict.fromkeys(found.differences)
         return found
 
     def unsupported(self, bucket: str) -> Iterator[str]:

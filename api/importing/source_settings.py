@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.access.policies.minio_buckets import imported_policy
+from api.access.policies.minio_imports import imported_policy
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.importing import lifecycle, notifications
@@ -104,7 +104,8 @@ class SourceSettings:
 
     `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
     the title of each setting that could not be read to the error's code. `left_out` names the parts of the rules
-    that `documents` lacks. `is_open` means that every origin is allowed without a CORS rule.
+    that `documents` lacks, and `differences` says where a setting has another effect here than at the source.
+    `is_open` means that every origin is allowed without a CORS rule.
     """
 
     documents: dict[str, bytes] = field(default_factory=dict)
@@ -113,6 +114,7 @@ class SourceSettings:
     is_open: bool = False
     unreadable: dict[str, str] = field(default_factory=dict)
     left_out: list[str] = field(default_factory=list)
+    differences: list[str] = field(default_factory=list)
 
 
 def read_settings(client: S3Client, bucket: str) -> SourceSettings:
@@ -125,7 +127,8 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
                 document, left_out = _COPYABLE[name](document)
                 found.left_out += left_out
             if name == "policy" and (client.is_minio if isinstance(client, DirectClient) else is_minio(client, bucket)):
-                document = imported_policy(document, bucket)
+                document, lines = imported_policy(document, bucket)
+                found.differences += [f"{bucket}: the policy: {'; '.join(lines)}"] if lines else []
             if _is_set(document):
                 found.documents[name] = document
     if "cors" not in found.documents:

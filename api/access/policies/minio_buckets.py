@@ -5,10 +5,8 @@ from typing import Any
 
 import msgspec
 
-from api.access.policies.actions import actions_of
-from api.access.policies.faults import PolicyFault
-from api.access.policies.minio import Json, has_deny, listed, marked
-from api.access.policies.minio_actions import ON_VERSIONS, OWN, PARTS
+from api.access.policies.minio import Json, listed, marked
+from api.access.policies.minio_actions import OWN, PARTS
 from cluster.text import decode_json
 
 _ARN = "arn:aws:s3:::"
@@ -19,7 +17,7 @@ _NO_REQUEST = ("s3:PauseReplication", "s3:InitiateReplication")
 
 def policy_for_s3(document: bytes, bucket: str) -> bytes | None:
     """The document to set, or None if it has no statements. What S3 accepts stays as it was sent."""
-    if (policy := _decoded(document)) is None:
+    if (policy := decoded_policy(document)) is None:
         return document  # the parser of policies names the fault
     if not policy["Statement"]:
         return None
@@ -40,37 +38,6 @@ def statement_for_s3(given: Json, bucket: str) -> Json:
     return statement
 
 
-def imported_policy(document: bytes, bucket: str) -> bytes:
-    """The document to set for a policy of MinIO, which applies to anonymous requests alone.
-
-    A Deny must not begin to apply to users. So all statements of a policy with a Deny get a condition, because users
-    would otherwise get the Allow without the Deny. Other policies give users only what they get without a signature.
-    """
-    if (policy := _decoded(document)) is None:
-        return document
-    try:
-        statements = [_as_in_minio(one, bucket, only_anonymous=has_deny(policy)) for one in policy["Statement"]]
-    except (PolicyFault, msgspec.ValidationError):
-        return document
-    if statements != policy["Statement"]:
-        document = msgspec.json.encode(policy | {"Statement": statements})
-    return policy_for_s3(document, bucket) or document
-
-
-def _as_in_minio(given: Json, bucket: str, *, only_anonymous: bool) -> Json:
-    statement, actions, resources = dict(given), listed(given.get("Action")), listed(given.get("Resource"))
-    matched = set[str]().union(*(actions_of(str(one)) for one in actions))
-    if given.get("Effect") == "Deny" and actions:
-        statement["Action"] = actions + [new for old, new in ON_VERSIONS.items() if {old, new} & matched == {old}]
-    if "s3:ListBucket" in matched and f"{_ARN}{bucket}/*" in resources and _ARN + bucket not in resources:
-        statement["Resource"] = [*resources, _ARN + bucket]
-    if only_anonymous:
-        conditions = msgspec.convert(given.get("Condition") or {}, dict[str, dict[str, Any]])
-        anonymous = conditions.get("StringEquals", {}) | {"aws:PrincipalType": ["Anonymous"]}
-        statement["Condition"] = conditions | {"StringEquals": anonymous}
-    return statement
-
-
 def _in_bucket(resource: object, bucket: str) -> list[object]:
     """A resource with the name of the bucket in place of a pattern for that name."""
     name, slash, key = str(resource).removeprefix(_ARN).partition("/")
@@ -81,7 +48,8 @@ def _in_bucket(resource: object, bucket: str) -> list[object]:
     return [f"{_ARN}{bucket}*/{key}"] if slash else [_ARN + bucket, f"{_ARN}{bucket}/*"]
 
 
-def _decoded(document: bytes) -> Json | None:
+def decoded_policy(document: bytes) -> Json | None:
+    """A policy with a list of statements; None for any other document."""
     try:
         policy = decode_json(document, dict[str, Any])
         msgspec.convert(policy.get("Statement"), list[dict[str, Any]])

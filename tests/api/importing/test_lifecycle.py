@@ -45,11 +45,22 @@ def test_actions_that_this_cluster_lacks_are_left_out_and_named():
         ("both", "ExpiredObjectAllVersions"),
         ("cold", "transition"),
         ("markers", "DelMarkerExpiration"),
-        ("odd", "all of it: Object contains unknown field `Color`"),
+        ("odd", "its Expiration: Object contains unknown field `Color`"),
     ]
     for line, (name, why) in zip(lines, expected, strict=True):
         assert line.startswith(f"lifecycle rule {name!r}: ")
         assert why in line
+
+
+def test_an_action_that_is_refused_does_not_take_the_others_with_it():
+    tag = "<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>"
+    days = "<Expiration><Days>9</Days></Expiration>"
+    abort = (
+        "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
+    )
+    copy, [line] = copyable(document(f"<ID>both</ID>{ON}{tag}{abort}{days}"))
+    assert copy == document(f"<ID>both</ID>{tag}{ON}{days}")
+    assert line.startswith("lifecycle rule 'both': its AbortIncompleteMultipartUpload: ")
 
 
 def test_nothing_is_set_if_no_rule_is_left():

@@ -9,7 +9,8 @@ from api.access.policies.decision import Attached, Bucket, Caller, decide
 from api.access.policies.document import parse
 from api.access.policies.minio import as_given, from_minio
 from api.access.policies.minio_actions import OWN
-from api.access.policies.minio_buckets import imported_policy, policy_for_s3
+from api.access.policies.minio_buckets import policy_for_s3
+from api.access.policies.minio_imports import differences, imported_policy, narrowed
 from cluster.errors import Refused
 
 ARN = "arn:aws:s3:::"
@@ -175,7 +176,37 @@ def test_a_bucket_policy_of_minio_reads_back_as_given():
 
 def test_an_imported_bucket_policy_with_a_deny_neither_gives_nor_takes_a_right_of_a_user():
     denial = rule("s3:GetObject", "x-logs/ann/*", Principal="*", Effect="Deny")
-    bucket = bucket_with(imported_policy(text(rule("s3:Get* s3:List*", "x-logs/*", Principal="*"), denial), "x-logs"))
+    bucket = bucket_with(imported_policy(text(rule("s3:Get* s3:List*", "x-logs*", Principal="*"), denial), "x-logs")[0])
     assert allowed(Caller(), bucket) == {"list", "listen", "acl"}
     assert allowed(user(), bucket) == set()
     assert allowed(user(text(rule("s3:GetObject", "x-logs/*"))), bucket) == {"get"}
+
+
+@pytest.mark.parametrize(
+    "idle",
+    [
+        {"Principal": {"AWS": ["arn:aws:iam:::user/ann"]}},
+        {"Condition": {"StringEquals": {"aws:username": "ann"}}},
+        {"Condition": {"StringNotEquals": {"aws:principaltype": "Anonymous"}}},
+        {"Condition": {"StringEquals": {"aws:userid": "anonymous"}}},
+        {"Resource": "arn:aws:s3:::x-logs/${aws:username}/*"},
+        {"Action": "s3:DeleteObjectVersion"},
+    ],
+)
+def test_a_statement_of_a_bucket_that_is_idle_in_minio_stays_idle(idle):
+    document, _ = imported_policy(text(rule("s3:GetObject", "x-logs/*", Principal="*") | idle), "x-logs")
+    assert not document or allowed(user(), bucket_with(document)) == allowed(Caller(), bucket_with(document)) == set()
+
+
+def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
+    given = text(rule("s3:GetObject", "x-logs/*", Principal={"AWS": ["*"]}))
+    document, lines = imported_policy(given, "x-logs")
+    assert document == given
+    assert "users get what it gives anonymous requests" in " ".join(lines)
+
+
+def test_an_import_removes_an_action_on_versions_that_minio_ignores():
+    alone, both = (json.loads(text(rule(one))) for one in ("s3:DeleteObjectVersion", "s3:DeleteObject*"))
+    assert "s3:DeleteObjectVersion" not in json.dumps(narrowed(alone))
+    assert [*differences(alone)] == ["s3:DeleteObjectVersion is left out, because MinIO ignores it"]
+    assert (narrowed(both), [*differences(both)]) == (both, [])
