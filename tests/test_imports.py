@@ -93,6 +93,7 @@ api.admin.session, api.operator < api.host
 api.backup, api.host < api.recovery
 api.admin.hosts, api.recovery < api.admin.local < api.host.joining
 api.client, api.events.notifications, api.operator, api.s3.settings < api.importing < api.minio.users
+api.minio.config < api.minio.users
 api.minio.admin, api.minio.users, api.s3.minio < api.minio.drives
 api.host, api.minio.config < api.minio.server
 api.minio.drives, api.minio.server < api.minio.takeover < api.minio.server.run

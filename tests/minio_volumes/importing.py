@@ -30,6 +30,7 @@ class Target(NamedTuple):
         line = ["import", *map(str, words), "--endpoint", self.access.endpoint]
         line += ["--operator-endpoint", self.operator.endpoint]
         own = {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "XDG_STATE_HOME": self.state}
+        own["MINIO_IDENTITY_LDAP_ENABLE"] = "off"
         done = CliRunner().invoke(main, line, env=VARIABLES | own | variables, catch_exceptions=False)
         return done.exit_code, json.loads(done.stdout) if "--json" in words and done.stdout else done.output
 

@@ -14,6 +14,7 @@ from api.client.progress import shown
 from api.minio.config.variables import Variables
 from api.minio.users.creation import Creation
 from api.minio.users.export import Export, read_export
+from api.minio.users.in_force import stated_ldap
 from api.minio.users.plan import UserPlan
 from cluster.exit_codes import CommandExit
 
@@ -28,12 +29,13 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.
 
     Needs the root key. Access keys and secrets stay the same. The file does not say who MinIO's root
-    user is, so set MINIO_ROOT_USER to import the root user's further keys.
+    user is, so set MINIO_ROOT_USER to import the root user's further keys. Nor does it say whether MinIO uses
+    LDAP, and so refuses its own users; set MINIO_IDENTITY_LDAP_ENABLE to on or off.
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
     export = read_export(Path(file))
-    plan = UserPlan(export, _root_user(export), datetime.now(UTC))
+    plan = UserPlan(export, _root_user(export), datetime.now(UTC), uses_ldap=stated_ldap(Variables(os.environ)))
     result = Creation(plan, find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint))
     result.run()
     left_out = plan.notes | plan.losses
@@ -44,7 +46,7 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
         if result.existing:
             click.echo(f"unchanged, because they exist: {shown(', '.join(result.existing))}")
         for name, reason in left_out.items():
-            click.echo(f"left out: {shown(name)}: {shown(reason)}")
+            click.echo(f"{'left out' if name in plan.losses else 'note'}: {shown(name)}: {shown(reason)}")
     if plan.losses:
         raise SystemExit(CommandExit.INCOMPLETE)
 

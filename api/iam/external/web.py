@@ -85,7 +85,9 @@ async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...
     count: a company's group AdministratorAccess is meant for AWS."""
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
-    known = {name.strip() for name in text.split(",")} & {*await rights.names_of("policy"), *OF_MINIO}
+    own = await rights.names_of("policy")
+    hidden = {name.lower() for name in own}  # IAM would find the policy ReadOnly for the name readonly
+    known = {name.strip() for name in text.split(",")} & {*own, *(one for one in OF_MINIO if one.lower() not in hidden)}
     if not known:
         found = f"names no policy of this cluster: {text[:500]!r}" if text else "is missing"
         raise Refused("AccessDenied", f"the token's claim {claim} {found}")

@@ -38,6 +38,7 @@ class Volume:
         """Raises Refused if a variable is not valid (BadConfig), or if the folders are not enough drives of one known
         MinIO (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives). Raises OSError for a file that a variable
         names."""
+        self.variables = variables
         self._given = given = Variables(variables)
         self.root_user = given.secret("ROOT_USER", "ACCESS_KEY") or docker_secret("access_key")
         self.root_password = given.secret("ROOT_PASSWORD", "SECRET_KEY") or docker_secret("secret_key")

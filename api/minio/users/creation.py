@@ -7,6 +7,7 @@ this cluster uses for another user, group or policy is left out, because its rig
 
 import json
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, unquote
@@ -25,6 +26,7 @@ from cluster.errors import Refused, suppress_refused
 
 _BUILT_IN = "arn:aws:iam::aws:policy/"
 _DENY_ALL = "AWSDenyAll"  # earlier releases gave it to a disabled group
+_BARRING = '{"Version":"2012-10-17","Statement":[{"Sid":"NotImported","Effect":"Deny","Action":"*","Resource":"*"}]}'
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 
@@ -46,6 +48,8 @@ class Creation:
             account = _account(self._access)
             for name, text in plan.policies.items():
                 self._try(f"policy {name}", partial(self._policy, name, text, account))
+            for name in plan.barred:
+                self._bar(name, account)
             for name in plan.users:
                 if not self._try(f"user {name}", partial(self._user, name)):
                     plan.keys.pop(name, None)
@@ -71,12 +75,28 @@ class Creation:
             self._call("CreatePolicy", PolicyName=name, PolicyDocument=text)
             self.created["policies"] += 1
         else:
-            version = self._call("GetPolicyVersion", PolicyArn=arn, VersionId=found.value("DefaultVersionId") or "")
-            stored = unquote(xml.required_child(version, "PolicyVersion").value("Document") or "")
-            if _meaning(stored) != _meaning(text):
+            if (stored := self._document(found)) == _BARRING:
+                self._call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
+            elif _meaning(stored) != _meaning(text):
                 raise Refused("NameTaken", "this cluster has another policy of this name")
             self.existing.append(f"policy {name}")
         self._arns[name] = arn
+
+    def _bar(self, name: str, account: str) -> None:
+        """Let the name of a policy that is left out deny everything, until an import can create that policy."""
+        arn, notes = f"arn:aws:iam::{account}:policy/{name}", self._plan.notes
+        what = f"tokens of OpenID Connect that name the policy {name}"
+        notes[what] = "they get the policies of this cluster, and so may have more rights than in MinIO"
+        with suppress(Refused):  # the name is not valid here, or another policy has it
+            if (found := self._find("Policy", name, PolicyArn=arn)) is None:
+                self._call("CreatePolicy", PolicyName=name, PolicyDocument=_BARRING)
+            if found is None or self._document(found) == _BARRING:
+                notes[what] = "they get no rights, because a policy that denies everything has taken its name"
+
+    def _document(self, policy: xml.Node) -> str:
+        which = {"PolicyArn": policy.value("Arn") or "", "VersionId": policy.value("DefaultVersionId") or ""}
+        version = xml.required_child(self._call("GetPolicyVersion", **which), "PolicyVersion")
+        return unquote(version.value("Document") or "")
 
     def _find(self, kind: str, name: str, **which: str) -> xml.Node | None:
         """Find a `User`, `Group` or `Policy`. Raises Refused (NameTaken) if its name differs in letter case, because

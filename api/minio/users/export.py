@@ -10,9 +10,11 @@
 | stsuser_mappings.json | the same for users of LDAP and OpenID Connect |
 """
 
+import re
 import zipfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -37,10 +39,19 @@ class ExportedUser(msgspec.Struct, frozen=True):
 
 
 class ExportedGroup(msgspec.Struct, frozen=True):
-    """A group."""
+    """A group. Only Silo writes `revoked_before`, and `grants` with the time at which each member was added."""
 
     members: tuple[str, ...] | None = None
     status: str = "enabled"
+    revoked_before: str = msgspec.field(name="revokedBefore", default="")
+    grants: dict[str, str] | None = msgspec.field(name="memberGrants", default=None)
+
+    def since_revocation(self) -> "ExportedGroup":
+        """The group without the members of an earlier group of its name. Raises ValueError for an invalid time."""
+        if not (revoked_ns := nanoseconds(self.revoked_before)):
+            return self
+        members = (one for one in self.members or () if nanoseconds((self.grants or {}).get(one)) > revoked_ns)
+        return msgspec.structs.replace(self, members=tuple(members))
 
 
 class ExportedKey(msgspec.Struct, frozen=True):
@@ -78,7 +89,8 @@ class PolicyMapping(msgspec.Struct, frozen=True):
 @dataclass(frozen=True, slots=True)
 class Export:
     """The content of the file. `external` has the policies of users of LDAP and OpenID Connect. Only MinIO's drives
-    give `unreadable`, with reasons for entries such as `user NAME`, `policy NAME` and `policies of group NAME`."""
+    give `unreadable`, with reasons for entries such as `user NAME`, `policy NAME` and `policies of group NAME`.
+    `is_of_silo` means that Silo, a fork of MinIO, has written some of the records."""
 
     policies: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     users: Mapping[str, ExportedUser] = field(default_factory=dict)
@@ -88,6 +100,17 @@ class Export:
     group_policies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     external: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     unreadable: Mapping[str, str] = field(default_factory=dict)
+    is_of_silo: bool = False
+
+
+def nanoseconds(text: str | None) -> int:
+    """A time in Unix nanoseconds; 0 for none, and for the years 1 and 1970, which mean never. Silo orders some changes
+    by one nanosecond. Raises ValueError for an invalid time."""
+    if not text:
+        return 0
+    digits = re.search(r"\.([0-9]+)", text)
+    seconds = int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
+    return max(0, seconds * 10**9 + int(f"{digits[1] if digits else '':0<9.9}"))
 
 
 def read_export(path: Path) -> Export:
@@ -112,14 +135,16 @@ def read_export(path: Path) -> Export:
                 load(f"{kind}_mappings.json", PolicyMapping) for kind in ("user", "group", "stsuser", "stsgroup")
             ]
             policies = [{name: each.names for name, each in found.items()} for found in mappings]
+            groups = load("groups.json", ExportedGroup)
             return Export(
                 load("policies.json", dict[str, Any]),
                 load("users.json", ExportedUser),
-                load("groups.json", ExportedGroup),
+                {name: group.since_revocation() for name, group in groups.items()},
                 load("svcaccts.json", ExportedKey),
                 policies[0],
                 policies[1],
                 policies[2] | policies[3],
+                is_of_silo=any(group.revoked_before for group in groups.values()),
             )
     except (zipfile.BadZipFile, NotImplementedError, RuntimeError) as error:
         raise Refused("NotAnExport", f"{path} is not a readable ZIP file: {error}") from error

@@ -2,12 +2,15 @@
 
 * Nobody gets more rights than in MinIO. A user who would lack a policy with a Deny gets no keys.
 * A key whose user does not exist is dead in MinIO, unless that user is the current root user. It stays dead.
+* A token of OpenID Connect can name any policy. So a policy that is left out is `barred` if a token would get more
+  rights without it: because it may have a Deny, or because it replaces a built-in policy.
 * Whatever works in MinIO and would not work here is a loss.
 """
 
 import contextlib
 import json
 from base64 import b64decode
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -16,15 +19,34 @@ import msgspec
 
 from api.access.external import ExternalUser, WebUser, encode_user, stand_in_name, stand_in_path
 from api.access.policies.document import parse
-from api.access.policies.minio import has_deny, is_administrator, marked, unknown_actions
+from api.access.policies.minio import has_deny, is_administrator, listed, marked, unknown_actions
+from api.access.policies.minio_imports import differences, narrowed
 from api.client.s3 import reason_of
 from api.minio.users.export import Export, ExportedKey
 from api.minio.users.external import StandIn, external_user, ldap_stand_ins
+from api.minio.users.in_force import in_force
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials, invalid_key
 
-_BUILT_IN = {"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"}
-"""The policies that every MinIO has, and this cluster too."""
+_BUILT_IN = {
+    "consoleAdmin": "admin:* kms:* s3:*",
+    "diagnostics": """
+        admin:BandwidthMonitor admin:ConsoleLog admin:OBDInfo admin:Profiling admin:Prometheus admin:ServerInfo
+        admin:ServerTrace admin:TopLocksInfo
+    """,
+    "readonly": "s3:GetBucketLocation s3:GetObject",
+    "readwrite": "s3:*",
+    "writeonly": "s3:PutObject",
+}
+"""The policies that every MinIO has, and this cluster too, with the actions that they allow on all buckets."""
+
+_STRICTER_IN_SILO = (
+    "they have MinIO's meaning. Unlike Silo, that lets s3:DeleteObject delete versions too, and lets the resource "
+    "BUCKET/* cover changes of the bucket's settings"
+)
+_STALE_IN_SILO = (
+    "Silo's export also lists a user who was deleted and created again; compare with `mc admin group info` there"
+)
 
 _FATAL = ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch")
 
@@ -40,15 +62,17 @@ class PlannedKey(NamedTuple):
 
 class UserPlan:
     """`policies` has the documents to create, and `built_in` the names of the policies that this cluster has itself.
-    `losses` and `notes` map what is left out to the reason. `root_user` is empty if its name is unknown."""
+    `losses` and `notes` map what is left out to the reason. `root_user` is empty if its name is unknown, and
+    `uses_ldap` is None if it is unknown whether MinIO uses LDAP."""
 
-    def __init__(self, export: Export, root_user: str, now: datetime) -> None:
+    def __init__(self, export: Export, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
+        export, self.notes, left_out = in_force(export, uses_ldap=uses_ldap)
         self.export, self._root_user, self._now = export, root_user, now
+        self._differing = defaultdict[str, list[str]](list)  # the policies that have each difference
         self.policies: dict[str, str] = {}
-        self.built_in = _BUILT_IN - export.policies.keys() - self._unreadable("policy ")
+        self.built_in = _BUILT_IN.keys() - export.policies.keys() - self._unreadable("policy ")
         self.keys: dict[str, PlannedKey] = {}
-        self.losses = dict(export.unreadable)
-        self.notes: dict[str, str] = {}
+        self.losses = {**export.unreadable, **left_out}
         self.of_other_roots: dict[str, str] = {}  # the parent of each key that is left out for that reason
         self.stand_ins = ldap_stand_ins(export)
         self.claimed: dict[str, tuple[str, ...]] = {}  # the policies from an issuer, by stand-in
@@ -62,6 +86,21 @@ class UserPlan:
                 self._plan_key(name, key)
         self._plan_groups()
         self._withhold_keys()
+        for difference, names in self._differing.items():
+            title = f"rights by {', '.join(names)}"
+            self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
+        if export.is_of_silo:
+            self.notes["rights by all policies"] = _STRICTER_IN_SILO
+
+    @property
+    def barred(self) -> list[str]:
+        """The policies that are left out so far, and whose names must give a token no rights."""
+        lost = (one for one in (*self.export.policies, *self._unreadable("policy ")) if f"policy {one}" in self.losses)
+        return [name for name in lost if name in _BUILT_IN or self.may_deny(name)]
+
+    def is_missing(self, policy: str) -> bool:
+        """Whether MinIO has no policy of exactly this name."""
+        return policy not in {*self.export.policies, *_BUILT_IN, *self._unreadable("policy ")}
 
     @contextlib.contextmanager
     def attempt(self, what: str) -> Iterator[None]:
@@ -99,15 +138,25 @@ class UserPlan:
         used = {name for mapping in mappings for names in mapping.values() for name in names}
         for name, document in export.policies.items():
             with self.attempt(f"policy {name}"):
-                text = parse(marked(document), "identity").text
-                if name == "consoleAdmin" and is_administrator(document):
+                if _is_unchanged(name, document) or (name == "consoleAdmin" and is_administrator(document)):
                     self.built_in.add(name)
-                elif name in used or name not in _BUILT_IN:
-                    self.policies[name] = text
-                    if unknown := dict.fromkeys(unknown_actions(text)):
-                        self.notes[f"in policy {name}"] = f"{', '.join(unknown)}: actions that no request needs here"
+                    continue
+                self.policies[name] = text = self._imported(f"policy {name}", document)
+                if unknown := dict.fromkeys(unknown_actions(text)):
+                    self.notes[f"in policy {name}"] = f"{', '.join(unknown)}: actions that no request needs here"
+                for other in (one for one in _BUILT_IN if one != name and one.lower() == name.lower()):
+                    self.notes[f"rights by policy {other}"] = f"tokens get none, because {name} hides that policy"
         for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable("policy ")):
             self.notes[f"policy {name}"] = "it is attached, but MinIO does not have it either"
+
+    def _imported(self, what: str, document: Mapping[str, Any]) -> str:
+        """The text to store for a policy. Raises Refused (MalformedPolicy)."""
+        parse(marked(document), "identity")
+        if any(one.get("Action") == [] for one in listed(document.get("Statement"))):
+            raise Refused("MalformedPolicy", "MinIO has stored it with an empty Action, and cannot load it either")
+        for difference in dict.fromkeys(differences(document)):
+            self._differing[difference].append(what)
+        return parse(marked(narrowed(document)), "identity").text
 
     def _plan_key(self, name: str, key: ExportedKey) -> None:
         expires, of_root = _expiry(key.expiration), key.parent not in self.export.users and not key.is_external
@@ -134,7 +183,7 @@ class UserPlan:
         if (document := _policy_of(key)) is not None:
             if not document.get("Statement"):
                 raise Refused("NoRights", "its policy has no statement")
-            fields["policy"] = json.loads(parse(marked(document), "identity").text)
+            fields["policy"] = json.loads(self._imported(f"key {name}", document))
         user = name if of_root else key.parent
         if external is not None:
             user, fields["external"] = self._plan_external(external), encode_user(external)
@@ -142,6 +191,8 @@ class UserPlan:
 
     def _plan_groups(self) -> None:
         for name, group in self.export.groups.items():
+            if group.revoked_before and group.members:
+                self.notes[f"members of group {name}"] = _STALE_IN_SILO
             if group.status != "enabled":
                 remedy = "`mc admin group enable` enables it"
                 self.notes[f"rights of group {name}"] = f"it is disabled, so its members may do nothing; {remedy}"
@@ -165,6 +216,18 @@ class UserPlan:
         for what, users, policies in holders:
             lost = [one for one in policies if what in self.losses or f"policy {one}" in self.losses]
             self.lacks(users, every if f"policies of {what}" in self.losses else lost)
+
+
+def _is_unchanged(name: str, document: Mapping[str, Any]) -> bool:
+    """Whether a policy is a built-in one as MinIO defines it. MinIO's export has those too."""
+    statements = [one for one in listed(document.get("Statement")) if isinstance(one, dict)]
+    is_general = all(
+        {name for name, value in one.items() if value} <= {"Sid", "Effect", "Action", "Resource"}
+        and listed(one.get("Resource")) in ([], ["arn:aws:s3:::*"])
+        for one in statements
+    )
+    actions = {str(action) for one in statements for action in listed(one.get("Action"))}
+    return name in _BUILT_IN and is_general and not has_deny(document) and actions == {*_BUILT_IN[name].split()}
 
 
 def _fields(access_key: str, secret_key: str) -> dict[str, Any]:

@@ -94,6 +94,11 @@ ASSETS: dict[str, Any] = {
 }
 
 
+@pytest.fixture(autouse=True)
+def _without_ldap(monkeypatch):
+    monkeypatch.setenv("MINIO_IDENTITY_LDAP_ENABLE", "off")
+
+
 @pytest.fixture
 def export(tmp_path: Path) -> Path:
     return write_export(tmp_path / "minio-iam-info.zip", ASSETS)
@@ -186,6 +191,12 @@ def test_what_is_left_out_gives_nobody_more_rights(target: Access, operator: Acc
         for name in names[2:-1] if prefix else names[2:]:
             with raises_code(Refused, "InvalidAccessKeyId"):
                 allowed(target, prefix + name, secret, "GET", "/")
+    notes = json.loads(CliRunner().invoke(main, ["import", "iam", *line, "--json"]).stdout)["left_out"]
+    assert notes["tokens of OpenID Connect that name the policy refused"].startswith("they get no rights")
+    assets["policies"]["refused"] = {"Statement": [deny]}
+    write_export(file, assets)
+    CliRunner().invoke(main, ["import", "iam", *line])
+    assert allowed(target, "direct", secret, "GET", "/")
 
 
 @blocking
