@@ -228,10 +228,11 @@ class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
     `fingerprint` stands for MinIO's data, and `stamps` for MinIO's last activity. `finished` is the time at which all
     was copied. `losses` counts what the operator has agreed to leave out, and `notes` counts the other differences.
-    The names are for the status.
+    The names are for the status. A takeover that `moves` removes MinIO's files of each key that it has copied.
     """
 
     fingerprint: str
+    moves: bool = False
     finished: str = ""
     stamps: tuple[int, ...] = ()
     losses: int = 0

@@ -4,9 +4,11 @@ Memory use does not grow with the number of keys. The versions of one key are co
 copied in parallel. A bucket that fails is named in the report, and the next bucket is copied.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
+from itertools import takewhile
 from typing import NamedTuple
 
 from api.client.s3 import S3Client, path_of
@@ -46,10 +48,28 @@ class Compared(NamedTuple):
     counted: Count
 
 
-def compared(inventory: Inventory, target: Iterator[tuple[str, Versions]], record: Record) -> Iterator[Compared]:
-    """Each key of the source and of this cluster's listing `target`, in order."""
+class Mover(ABC):
+    """Removes keys from the source while an import runs, so that the copies can use their space. The target must have
+    no objects from elsewhere, and has the keys that earlier runs have removed from the source."""
+
+    @abstractmethod
+    def fits(self, versions: int, size: int) -> bool:
+        """Whether so many versions with so many bytes may be copied before the next call of `release`."""
+
+    @abstractmethod
+    def release(self, bucket: str, keys: Sequence[Compared]) -> None:
+        """Remove these keys, of which a new listing of the target shows all versions. An error ends the import."""
+
+
+def compared(
+    inventory: Inventory,
+    target: Iterator[tuple[str, Versions]],
+    record: Record,
+    some: Iterable[tuple[str, Versions]] | None = None,
+) -> Iterator[Compared]:
+    """Each key of the source, or `some` of them, and each key of this cluster's listing `target`, in order."""
     copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.copies, inventory.bucket)
-    for key, there, here in _side_by_side(iter(inventory), target):
+    for key, there, here in _side_by_side(iter(inventory if some is None else some), target):
         known = copies(key) if here else {}
         difference = compare(there, here, known, versioned=inventory.versioned)
         yield Compared(
@@ -58,9 +78,10 @@ def compared(inventory: Inventory, target: Iterator[tuple[str, Versions]], recor
 
 
 def ends_import(error: TrilithError) -> bool:
-    """Whether the other buckets would get this error too: the keys are refused, or a store is unavailable."""
+    """Whether the other buckets would get this error too: the keys are refused, a store is unavailable, or the
+    mover has failed."""
     if isinstance(error, (Refused, Corrupt)):
-        return error.code in FATAL
+        return error.code in FATAL or (error.detail or {}).get("store") == "mover"
     return error.code == "CannotConnect" or not is_from_source(error)
 
 
@@ -109,10 +130,12 @@ class Import:
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
+    mover: Mover | None = None
 
     def __post_init__(self) -> None:
         self._settings = Settings(self.source, self.target, self.record)
         self._known: dict[str, _Findings] = {}
+        self._unsettled: set[str] = set()  # the keys in the mover's batch that the report names
         self.finished = 0
         """The number of passes that have run to their end."""
 
@@ -222,7 +245,7 @@ class Import:
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
         count, is_changed, asks_rights = Count(), False, not findings.notes
         batches = Batches(lambda versions: self.workers.submit_large(partial(copier().copy_batch, versions)))
-        for each in self._compared(inventory, tags=True):
+        for each in self._in_moved_batches(inventory, self._compared(inventory, tags=True), batches):
             key, there, here, difference, _ = each
             if asks_rights and (sample := next((one for one in there if not one.marker), None)) is not None:
                 findings.notes.extend(hidden_parts(self.source, name, sample, has_lock=has_lock))
@@ -249,11 +272,46 @@ class Import:
         batches.flush()
         self.workers.wait()
         altered = total.altered + count.altered
-        total.add(self._count(inventory) if is_changed else count)
+        total.add(self._count(inventory) if is_changed or self.mover else count)
         report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
             report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")
         report.count.add(total)
+
+    def _in_moved_batches(
+        self, inventory: Inventory, found: Iterator[Compared], batches: Batches
+    ) -> Iterator[Compared]:
+        """The keys to copy. With a mover, this waits for the copies of each batch of keys, and has them released."""
+        if self.mover is None:
+            yield from found
+            return
+        waiting, versions, size, after = list[tuple[str, Versions]](), 0, 0, ""
+        for each in (each for each in found if each.source):
+            more = len(each.source), sum(version.size for version in each.source)
+            if waiting and not self.mover.fits(versions + more[0], size + more[1]):
+                self._release(self.mover, inventory, waiting, after, batches)
+                waiting, versions, size, after = [], 0, 0, waiting[-1][0]
+            waiting.append((each.key, each.source))
+            versions, size = versions + more[0], size + more[1]
+            yield each
+        if waiting:
+            self._release(self.mover, inventory, waiting, after, batches)
+
+    def _release(
+        self, mover: Mover, inventory: Inventory, batch: list[tuple[str, Versions]], after: str, batches: Batches
+    ) -> None:
+        """Give the mover those keys of a batch that are whole in this cluster. The batch follows the key `after`."""
+        batches.flush()
+        self.workers.wait()
+        here = takewhile(lambda one: one[0] <= batch[-1][0], keys(self.target, inventory.bucket, after=after))
+        found = (each for each in compared(inventory, here, self.record, batch) if each.source)
+        whole = [each for each in found if not each.difference.missing and each.key not in self._unsettled]
+        self._unsettled.clear()
+        try:
+            mover.release(inventory.bucket, whole)
+        except (Refused, Corrupt) as error:
+            error.detail = {**(error.detail or {}), "store": "mover"}
+            raise
 
     def _compare_details(
         self, inventory: Inventory, key: Compared, copier: Callable[[], KeyCopier], *, has_lock: bool
@@ -286,6 +344,8 @@ class Import:
             yield each
 
     def _unsettle(self, name: str, key: str) -> None:
+        if self.mover is not None:
+            self._unsettled.add(key)
         if self.tally is not None:
             self.tally.unsettle(name, key)
 
@@ -305,6 +365,8 @@ class Import:
 
     def _foreign_key(self, inventory: Inventory) -> str | None:
         """The first key in this cluster with a version that is neither a recorded copy nor present at the source."""
+        if self.mover is not None:
+            return None
         copies = self.record.scan(inventory.bucket)
         for key, there, here in _side_by_side(iter(inventory), keys(self.target, inventory.bucket)):
             known = copies(key)

@@ -147,9 +147,12 @@ def list_details(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Ve
     return _pages(client, bucket, {"versions": "", **_DETAILS}, prefix, first_keys=_KEY_PAGE_KEYS)
 
 
-def list_copies(client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False) -> Iterator[Version]:
-    """As `list_versions`, for this cluster, which also says what it cannot read."""
-    return _pages(client, bucket, {"versions": ""} | (_DETAILS if tags else {}), prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
+def list_copies(
+    client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
+) -> Iterator[Version]:
+    """As `list_versions`, for this cluster, which also says what it cannot read. It starts after the key `after`."""
+    kind = {"versions": ""} | (_DETAILS if tags else {}) | ({"key-marker": after} if after else {})
+    return _pages(client, bucket, kind, prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
 
 
 def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
@@ -157,11 +160,13 @@ def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Ve
     return _pages(client, bucket, {"list-type": "2"}, prefix)
 
 
-def keys(client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False) -> Iterator[tuple[str, Versions]]:
+def keys(
+    client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
+) -> Iterator[tuple[str, Versions]]:
     """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
     another order, because keys would then seem to be missing."""
     last: str | None = None
-    for key, found in groupby(list_copies(client, bucket, prefix, tags=tags), lambda version: version.key):
+    for key, found in groupby(list_copies(client, bucket, prefix, tags=tags, after=after), lambda version: version.key):
         if last is not None and key <= last:
             raise Corrupt("BadListing", f"{bucket} lists the key {key!r} after {last!r}")
         last = key

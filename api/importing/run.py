@@ -16,7 +16,7 @@ from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_no_originals
-from api.importing.buckets import WITHOUT_ORIGINALS, Import, compared, ends_import
+from api.importing.buckets import WITHOUT_ORIGINALS, Import, Mover, compared, ends_import
 from api.importing.inventory import Inventory
 from api.importing.listing import keys, list_buckets
 from api.importing.record import Record
@@ -63,6 +63,7 @@ class Options:
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
+    mover: Mover | None = None
 
 
 _DEFAULTS = Options()
@@ -189,6 +190,7 @@ def opened_import(
             deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
+            mover=options.mover,
         )
 
 
@@ -244,7 +246,8 @@ def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] |
                     plan.altered += count.altered
                     plan.equal_bytes += sum(version.size for version in equal)
         if cluster is None:
-            plan.not_supported += unsupported(name, read_settings(source, name))
+            plan.not_supported += unsupported(name, found := read_settings(source, name))
+            plan.differences = found.differences
         else:
             settings = Settings(source, *cluster)
             plan.not_supported += settings.unsupported(name)

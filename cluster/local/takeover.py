@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from cluster.config import FILE_NAME, Config, TakeoverConfig
+from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.local.endpoints import STARTING_FILE
@@ -18,12 +18,16 @@ from cluster.twin_files import FORMAT_NAME
 from cluster.work_folder import INNER_NAME, is_supervised
 
 MINIO_NAME = ".minio.sys"
+_RUSTFS_NAME = ".rustfs.sys"
 
 REPORT_FILE = "takeover.txt"
 """In the cluster's folders. It names what was not carried over."""
 
 RECORD_NAME = ".takeover"
 """The folder of the import's record. It exists only until the takeover is finished."""
+
+JOURNAL_FILE = f"{MINIO_NAME}/moved-to-trilith.json"
+"""On each drive of MinIO. It exists from the moment at which a move may have removed some of MinIO's files."""
 
 COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
 """Set in the processes that fill an unfinished cluster. Their ports are known to no client."""
@@ -64,16 +68,42 @@ def stamps_of(folders: Iterable[Path]) -> tuple[int, ...]:
 
 
 def may_have_run(takeover: TakeoverConfig, folders: Iterable[Path]) -> bool:
-    """Whether MinIO may have used the folders since the takeover. A copy of a volume can look the same. Blocking."""
-    return not {*stamps_of(folders)} <= {*takeover.stamps}
+    """Whether MinIO may have used the folders since the takeover. A copy of a volume can look the same. MinIO
+    refuses the folders after a move. Blocking."""
+    return not takeover.moves and not {*stamps_of(folders)} <= {*takeover.stamps}
 
 
 def refuse_minio_data(folders: Iterable[Path | str]) -> None:
-    """Raises Refused (FolderNotEmpty) if one of the folders is on a drive of MinIO, and has no cluster."""
+    """Raises Refused (FolderNotEmpty) if one of the folders is on a drive of MinIO, and has no cluster. Raises
+    Refused (UnknownFormat) for such a folder on a drive of RustFS."""
     for folder in map(Path, folders):
+        refuse_rustfs([] if has_cluster(folder) else [outer_folder(folder)])
         if os.path.exists((outer := outer_folder(folder)) / MINIO_NAME) and not has_cluster(folder):
             advice = f"`trilith server {outer}`, with MinIO's further folders and its variables, takes that data over"
             raise Refused("FolderNotEmpty", f"{outer} has the data of MinIO. Nothing was changed. {advice}")
+
+
+def hidden_clusters(folder: Path) -> list[Path]:
+    """The clusters in hidden subfolders of one of MinIO's drives that no takeover has made. Earlier manuals advised
+    importing a full drive into such a folder. Blocking."""
+    found = []
+    for file in sorted(folder.glob(f".*/{FILE_NAME}")):
+        with suppress(Refused, OSError):
+            found += [file.parent] if file.parent.name != INNER_NAME and not load(file).takeover else []
+    return found
+
+
+def refuse_rustfs(folders: Iterable[Path]) -> None:
+    """Raises Refused (UnknownFormat) if RustFS has used one of the folders. RustFS copies MinIO's users and settings
+    once, and then changes only its own copy. MinIO's files would bring back the rights that were withdrawn since."""
+    for own in (folder / _RUSTFS_NAME for folder in folders):
+        if os.path.exists(own):
+            raise Refused(
+                "UnknownFormat",
+                f"RustFS has used this volume, and keeps its users and settings in {own}, which Trilith does not read. "
+                "Nothing was changed. Start Trilith on other folders, and run `trilith import s3` on the running "
+                f"RustFS. If MinIO has served the volume since, move {_RUSTFS_NAME} out of each folder instead",
+            )
 
 
 def refuse_unfinished_takeover(config: Config) -> None:
@@ -90,9 +120,15 @@ def refuse_unfinished_takeover(config: Config) -> None:
 
 def refuse_unfinished_remains(folder: Path) -> None:
     """For a cluster that has lost its configuration. Raises Refused (TakingOver)."""
-    if os.path.exists(folder / RECORD_NAME):
-        advice = f"Move {INNER_NAME} out of each of MinIO's folders, and `trilith server` copies all data again"
-        raise Refused("TakingOver", f"{folder} has only a part of MinIO's data. {advice}")
+    if not os.path.exists(folder / RECORD_NAME):
+        return
+    advice = f"Move {INNER_NAME} out of each of MinIO's folders, and `trilith server` copies all data again"
+    if os.path.exists(outer_folder(folder) / JOURNAL_FILE):
+        advice = (
+            f"Keep it, because a move has removed that part from MinIO. Remove only {folder / RECORD_NAME}, run this "
+            "command again, and add the rest with `trilith import minio FOLDER...` before clients use the cluster"
+        )
+    raise Refused("TakingOver", f"{folder} has only a part of MinIO's data. {advice}")
 
 
 def refuse_unchecked_takeover(config: Config) -> None:

@@ -16,11 +16,12 @@ def _environ(state):
     return os.environ | keys | {"XDG_STATE_HOME": str(state)}
 
 
-def run_import(cluster, *words, exit_code=0):
-    """The report. The record is beside the cluster's folder."""
+def run_import(cluster, *words, exit_code=0, variables=None):
+    """The report. The record is beside the cluster's folder. The `exit_code` None accepts an incomplete import too."""
     line = [*TRILITH, "import", *words, "--dir", cluster, "--json"]
-    done = subprocess.run(line, env=_environ(cluster.parent), capture_output=True, text=True, check=False)
-    assert done.returncode == exit_code, done.stdout + done.stderr
+    environ = _environ(cluster.parent) | (variables or {})
+    done = subprocess.run(line, env=environ, capture_output=True, text=True, check=False)
+    assert done.returncode in ((0, 8) if exit_code is None else (exit_code,)), done.stdout + done.stderr
     return json.loads(done.stdout)
 
 

@@ -34,7 +34,7 @@ def _run(pattern, count, *words):
     matches, said = itertools.count(1), os.readlink("/proc/self/fd/2")
 
     def hook(event, arguments):
-        if event in ("http.client.send", "os.rename", "shutil.rmtree"):
+        if event in ("http.client.send", "os.rename", "os.remove", "os.rmdir", "shutil.rmtree"):
             text = f"{event} {bytes(arguments[1][:2000]) if event == 'http.client.send' else arguments}"
             if re.search(pattern, text) and next(matches) == int(count):
                 with open(said, "a") as file:

@@ -15,8 +15,11 @@ from urllib.parse import quote, urlencode
 from api.client.endpoint import Access
 from api.s3.auth.signer import sign_headers
 from cluster.ports import free_ports
+from tests.driver import trilith
 from tests.http_response import HttpResponse
 from tests.polling import PATIENCE_S, block_until
+
+RELEASES = ("minio@2023.08", "minio@2024.02", "minio@2024.12", "minio")
 
 ROOT = ("old-root", "old-secret")
 KEY_NAME = "old-key"
@@ -110,3 +113,14 @@ def files_of(folders):
             facts, content = path.lstat(), path.is_file() and hashlib.sha256(path.read_bytes()).digest()
             found[path] = facts.st_mode, facts.st_uid, facts.st_mtime_ns, facts.st_ctime_ns, content
     return found
+
+
+def status(folder):
+    return trilith("status", folder, code=None)
+
+
+def damage(folder, key):
+    (part,) = folder.glob(f"{key}/*/part.1")
+    with part.open("r+b") as file:
+        file.seek(1000)
+        file.write(b"damage")

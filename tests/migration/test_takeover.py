@@ -20,12 +20,10 @@ from tests.folders import DISK, short_folder
 from tests.migration.facts import differences, read_facts
 from tests.migration.filling import admin, configure, fill, put
 from tests.migration.killed import FROZEN, kill_all
-from tests.migration.stores import ENCODING, VARIABLES, Service, files_of
+from tests.migration.stores import ENCODING, RELEASES, VARIABLES, Service, damage, files_of, status
 from tests.polling import block_until
 
 pytestmark = pytest.mark.clients
-
-RELEASES = ("minio@2023.08", "minio@2024.02", "minio@2024.12", "minio")
 
 
 class Filled(NamedTuple):
@@ -71,17 +69,6 @@ def filled(originals):
             return volume._replace(folders=[shutil.copytree(one, top / one.name) for one in volume.folders])
 
         yield copy
-
-
-def status(folder):
-    return trilith("status", folder, code=None)
-
-
-def damage(folder, key):
-    (part,) = folder.glob(f"{key}/*/part.1")
-    with part.open("r+b") as file:
-        file.seek(1000)
-        file.write(b"damage")
 
 
 @pytest.mark.sample("minio@2024.12-1", "minio-4", rest="soak")

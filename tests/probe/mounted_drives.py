@@ -1,10 +1,12 @@
 """Real file systems for tests, in a mount namespace of their own."""
 
 import errno
+import fcntl
 import os
 import shutil
 import signal
 import subprocess
+import sys
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -12,6 +14,8 @@ import pytest
 
 from cluster.limits import MIB
 from tests.polling import block_until
+
+_EXT4_SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, 2
 
 
 class Drives(ExitStack):
@@ -58,6 +62,18 @@ class Drives(ExitStack):
     def remount(self, option, *drives):
         for drive in drives:
             self.run("mount", "-o", f"remount,{option}", drive)
+
+    def cut_power(self, *drives):
+        """Each ext4 drive takes no further write, and loses all that is not synced. `mount_again` must follow."""
+        for drive in drives:
+            descriptor = os.open(self.seen(drive), os.O_RDONLY)
+            fcntl.ioctl(descriptor, _EXT4_SHUTDOWN, _WITHOUT_FLUSH.to_bytes(4, sys.byteorder))
+            os.close(descriptor)
+
+    def mount_again(self, *drives):
+        for drive in drives:
+            self.run("umount", drive)
+            self.run("mount", "-o", "loop", f"{drive}.image", drive)
 
     def fill(self, drive):
         """Take all free space, to the last byte. Returns the file that has it."""

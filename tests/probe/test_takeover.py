@@ -91,3 +91,34 @@ def test_root_takes_over_the_plain_files_of_another_user_and_keeps_encrypting(fo
                 "access-control-allow-origin" in store.must("GET", "/plain/a", headers={"origin": origin}).headers
             ) == is_allowed
     assert files_of([drive]) == files
+
+
+@pytest.mark.parametrize("layout", ["one-drive", "plain files"])
+def test_a_move_survives_a_kill_and_leaves_only_the_settings_of_minio(folder, layout):
+    is_plain = layout == "plain files"
+    (drive,) = drives = [write_plain_files(folder)] if is_plain else unpack(layout, folder)
+    frozen = [sys.executable, "-m", "tests.migration.killed", "os.remove.*/plain/", "3"]
+    with Service(frozen, drives, VARIABLES | {"TRILITH_TAKEOVER": "move"}) as first:
+        try:
+            block_until(lambda: FROZEN in first.said or first.process.poll() is not None)
+            assert FROZEN in first.said
+        finally:
+            kill_all(first.process.pid)
+    with Service(TRILITH, drives, VARIABLES) as second:
+        assert_served(
+            second.ready(),
+            facts_in(folder),
+            lambda *name: not is_plain or (name[0] in BUCKETS and name not in IMPOSSIBLE),
+        )
+        assert "the move has left MinIO's settings" in output("status", drive)
+    assert {one.name for one in drive.iterdir()} == {".minio.sys", ".trilith"}
+
+
+def test_a_start_beside_a_cluster_in_a_hidden_folder_says_so_and_its_advice_works(folder):
+    (drive,) = drives = unpack("one-drive", folder)
+    with Service(TRILITH, [drive / ".new"], VARIABLES) as hidden:
+        hidden.ready().must("PUT", "/imported")
+    assert f"rename it to {drive}/.trilith" in Service(TRILITH, drives, VARIABLES).refusal()
+    (drive / ".new").rename(drive / ".trilith")
+    with Service(TRILITH, drives, VARIABLES) as renamed:
+        renamed.ready().must("HEAD", "/imported")

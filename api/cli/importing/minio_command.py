@@ -2,6 +2,7 @@
 
 import math
 import os
+from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
 
@@ -19,12 +20,16 @@ from api.minio.drives.client import source_of
 from api.minio.drives.listed import Listings
 from api.minio.drives.survey import Survey, survey
 from api.minio.drives.users import plan_users
-from api.minio.drives.volume import Volume
+from api.minio.drives.volume import DEFAULT_ROOT, Volume
 from api.minio.drives.whole import import_surveyed
 from api.minio.server.ranges import expand_ranges
+from api.minio.takeover.findings import examine
+from api.minio.takeover.plan import TakeoverPlan, refuse_partial_volume, section, wants_move
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.local.takeover import JOURNAL_FILE
 from cluster.text import human_seconds
+from cluster.work_folder import INNER_NAME
 
 _FOLDERS_MAX = 4096
 
@@ -58,16 +63,23 @@ def minio(
     """Copy the buckets and users in the FOLDERS of a stopped MinIO, with all versions.
 
     Name the folders as for `minio server`, and set MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_KMS_SECRET_KEY as
-    they were. The command only reads the folders. Run it again to continue.
+    they were. The command only reads the folders. Run it again to continue. Without a running cluster, --plan
+    plans the takeover of the folders by `trilith server`, as a copy or with TRILITH_TAKEOVER=move.
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
-    volume, buckets = Volume(_expanded(folders), os.environ), tuple(dict.fromkeys(buckets))
+    volume, buckets = Volume(given := _expanded(folders), os.environ), tuple(dict.fromkeys(buckets))
     if unknown := {*buckets}.difference(volume.buckets()):
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
     options = Options(jobs=jobs, tags=tags)
     if plan:
-        planned = plan_import(source_of(volume), _maybe_find(directory, endpoint), buckets, options)
+        planned = plan_import(source_of(volume), cluster := _maybe_find(directory, endpoint), buckets, options)
+        if cluster is None and not buckets and not no_users:
+            say("no running cluster is found, so this is the plan for `trilith server` on these folders")
+            _end_with_takeover(volume, given, planned, as_json=as_json)
+            return
+        if cluster is None:
+            say("no running cluster is found, so this plan is for an empty one, and does not check the free space")
         _end_with_plan(volume, survey(volume, buckets, users=False), planned, users=not no_users, as_json=as_json)
         return
     access, operator = find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint)
@@ -75,6 +87,8 @@ def minio(
         found, report = survey(volume, buckets, users=False, listings=listings), Report()
         outcome = import_surveyed(volume, found, access, operator, printing, report, root=None if no_users else "")
     report.settings += found.notes + _name_config(volume)
+    if any((one / JOURNAL_FILE).exists() for one in given):
+        report.settings.append(f"the objects that a move has taken from these folders into {INNER_NAME}")
     if survey(volume, buckets, users=False).fingerprint != found.fingerprint:  # a running MinIO holds no lock
         report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
@@ -98,7 +112,6 @@ def _maybe_find(directory: str | None, endpoint: str | None) -> Access | None:
     except (Refused, Unavailable):
         if directory or endpoint:
             raise
-    say("no running cluster is found, so this plan is for an empty one, and does not check the free space")
     return None
 
 
@@ -111,21 +124,32 @@ def _name_config(volume: Volume) -> list[str]:
     return [f"MinIO's configuration: {', '.join(names)}"] if names else []
 
 
-def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as_json: bool) -> None:
-    """Print the plan of the buckets, and what only the drives show. Exits with INCOMPLETE for any loss."""
+def _end_with_takeover(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
+    """Print the plan of a takeover. Exits with INCOMPLETE if it does not fit, or would lose something."""
+    refuse_partial_volume(given)
+    takeover = TakeoverPlan.of(examine(volume), [one / INNER_NAME for one in given], None, moves=wants_move())
+    if not as_json:
+        click.echo(section(takeover.title, takeover.describe()))
+    plan = replace(plan, lack_of_space=takeover.lack_of_space())
+    _end_with_plan(volume, takeover.findings.survey, plan, users=True, as_json=as_json, root=DEFAULT_ROOT)
+
+
+def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as_json: bool, root: str = "") -> None:
+    """Print the plan of the buckets, and what only the drives show. Exits with INCOMPLETE for any loss. `root` is the
+    `default_root` of `plan_users`, which only a takeover has."""
     named = {name for bucket in plan.buckets for name in bucket.damaged.first}
     losses = {what: reason for what, reason in found.losses.first.items() if what not in named}
-    notes, counts = found.notes + _name_config(volume), {}
+    notes, counts = found.notes + ([] if root else _name_config(volume)), {}
     if users:
-        planned = plan_users(volume, "")
+        planned = plan_users(volume, root)
         losses |= planned.losses
-        notes += [f"{what}: {reason}" for what, reason in planned.notes.items()]
+        notes = [*dict.fromkeys(notes + [f"{what}: {reason}" for what, reason in planned.notes.items()])]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
     seconds = math.ceil(found.seconds * plan.objects / max(1, found.objects))
     print_plan(plan, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
-        lines.append(f"expected time: {human_seconds(seconds)}")
+        lines += [] if root else [f"expected time: {human_seconds(seconds)}"]
         lines += [f"note: {note}" for note in notes]
         for line in [*lines, *(f"would fail: {what}: {reason}" for what, reason in losses.items())]:
             click.echo(shown(line))

@@ -27,6 +27,7 @@ from cluster.errors import Corrupt
 
 _QUOTA_PATH = "/minio/admin/v3/get-bucket-quota"
 _UNVERSIONED = {"versioning": b"<VersioningConfiguration/>"}
+_RANDOM_UUID = re.compile(r"[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
 _TIME_OF_RULES = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
 
 
@@ -142,8 +143,9 @@ class _Reading:
     @property
     def _may_be_opaque(self) -> bool:
         """Whether the ETag may differ from the content's MD5. `minio --no-compat` writes random ETags that look like
-        the ETags of multipart uploads. Only the hashes of the shards can verify such a version."""
-        return self.object.stored.coding is not None and ("-" in self._etag or not self.object.has_md5)
+        the ETags of multipart uploads, or like a UUID. Only the hashes of the shards can verify such a version."""
+        may_be_random = "-" in self._etag or _RANDOM_UUID.fullmatch(self._etag) is not None
+        return self.object.stored.coding is not None and (may_be_random or not self.object.has_md5)
 
     def answer(self, query: Mapping[str, str], asked: Mapping[str, str]) -> Answer:
         found, headers = self.object, self._headers()

@@ -38,8 +38,13 @@ class CodedDrives:
 
     def key(self, bucket: str, name: str) -> StoredKey:
         """One key, which has no versions if it does not exist."""
-        path = name[:-1] + _SLASH if name.endswith("/") else name
-        return _merged(name, [one.key(f"{bucket}/{path}") for one in self._sets])
+        return _merged(name, [one.key(_path_of(bucket, name)) for one in self._sets])
+
+    def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
+        """The files and the data folders of a key on each drive. Its folder may also have other keys."""
+        path, versions = _path_of(bucket, key.name), key.versions
+        in_folders = {one.data_folder for one in versions if any(shard.offset is None for shard in one.shards)} - {""}
+        return [f"{path}/{_META}"], [f"{path}/{name}" for name in sorted(in_folders)]
 
     def keys(self, bucket: str) -> Iterator[StoredKey]:
         """All keys below a folder. Raises Refused (CannotRecord)."""
@@ -62,6 +67,10 @@ class CodedDrives:
             yield StoredKey(printable(f"{path}/{stray}"[start:]), ignored=_STRAYS)
         own = {version.data_folder for version in key.versions}
         return (folder for folder in below if folder not in own)
+
+
+def _path_of(bucket: str, name: str) -> str:
+    return f"{bucket}/{name[:-1] + _SLASH if name.endswith('/') else name}"
 
 
 def _merged(name: str, of_sets: list[StoredKey]) -> StoredKey:

@@ -1,4 +1,4 @@
-"""All access to MinIO's files. It only reads, follows no link below a drive, and opens only regular files."""
+"""All reading of MinIO's files. It follows no link below a drive, and opens only regular files."""
 
 import contextlib
 import errno
@@ -38,7 +38,7 @@ class Drive:
 
     def open(self, path: str) -> BinaryIO:
         """Open a regular file."""
-        mode = os.lstat(whole := self._whole(path)).st_mode
+        mode = os.lstat(whole := self.whole_path(path)).st_mode
         if not stat.S_ISREG(mode):
             raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "a link or a special file", whole)
         return open(whole, "rb", 4096)  # with a given size, Python does not ask whether the file is a terminal
@@ -57,7 +57,7 @@ class Drive:
 
     def stat(self, path: str) -> os.stat_result:
         """The status of a file, a folder or a link."""
-        return os.lstat(self._whole(path))
+        return os.lstat(self.whole_path(path))
 
     def has(self, path: str) -> bool:
         """Whether a path is known to exist. Raises nothing."""
@@ -67,9 +67,10 @@ class Drive:
 
     def entries(self, path: str) -> Iterator[os.DirEntry[str]]:
         """The entries of a folder, in any order."""
-        yield from _entries(self._whole(f"{path}/" if path else ""))
+        yield from _entries(self.whole_path(f"{path}/" if path else ""))
 
-    def _whole(self, path: str) -> str:
+    def whole_path(self, path: str) -> str:
+        """The absolute path. Raises OSError if it would leave the drive, or lead through a link."""
         whole, (*folders, name) = str(self.folder), path.split("/")
         if name == ".." or not {"", ".", ".."}.isdisjoint(folders) or "\0" in path:
             raise OSError(errno.ENOENT, "not a name that MinIO stores", path)
@@ -116,10 +117,13 @@ def state_of_files(folders: Iterable[Path]) -> int:
     is valid only in this process, and differs each time if a folder cannot be listed."""
     total = 0
     for top in folders:
+        of_move = f"{top}/{SYSTEM}/format.json"  # a move replaces that file, and adds one whose name begins so
         stack: list[Iterator[os.DirEntry[str]]] = [(one for one in _entries(top) if one.name not in _NOT_MINIOS)]
         try:
             while stack:
                 for entry in stack[-1]:
+                    if entry.path.startswith(of_move):
+                        continue
                     total += hash(entry.path)
                     if entry.is_dir(follow_symlinks=False):
                         stack.append(_entries(entry.path))

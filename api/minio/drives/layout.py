@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
@@ -12,11 +12,17 @@ from api.minio.drives.files import SYSTEM, Drive, reason_for
 from api.minio.drives.xl_meta import SET_DRIVES_MAX
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
+from cluster.local.takeover import refuse_rustfs
 
 FORMAT_FILE = f"{SYSTEM}/format.json"
 
+CLOSED = b'{"version": "moved to Trilith", "format": "none"}\n'
+ORIGINAL_FORMAT_FILE = f"{FORMAT_FILE}.minio"
+"""A move replaces the content of `FORMAT_FILE` with `CLOSED`, and keeps MinIO's content in this file."""
+
 _HEALING_FILE = f"{SYSTEM}/buckets/.healing.bin"
 _KNOWN = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}
+_FIELDS = {"version", "format", "id", "xl", "fs", "this", "sets", "distributionAlgo"}
 
 type _Pool = tuple[Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=SET_DRIVES_MAX)], ...]
 
@@ -57,12 +63,18 @@ class Layout:
         return sum(map(len, self.sets))
 
     @property
+    def folders(self) -> list[Path]:
+        """The drives that are present."""
+        return [folder for one in self.sets for folder in one if folder is not None]
+
+    @property
     def missing(self) -> int:
         return sum(one.count(None) for one in self.sets)
 
 
 def read_layout(folders: Sequence[Path]) -> Layout:
     """Raises Refused (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives)."""
+    refuse_rustfs(folders)
     formats, notes = {}, []
     for folder in folders:
         try:
@@ -106,12 +118,18 @@ def _read_format(folder: Path) -> _Format:
     """Raises OSError if the file is missing or damaged."""
     file = folder / FORMAT_FILE
     try:
-        found = msgspec.json.decode(Drive(folder).read(FORMAT_FILE, MIB), type=_Format)
+        if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED:
+            raw = Drive(folder).read(ORIGINAL_FORMAT_FILE, MIB)
+        found = msgspec.json.decode(raw, type=_Format)
     except UNDECODABLE as error:
         raise OSError(0, str(error)[:200], file) from None
     if (kind := (found.version, found.format, found.xl.version or found.fs.version)) not in _KNOWN:
         message = f"{file} has the unknown format {' '.join(kind)[:80]!r}; use `trilith import s3` on the running MinIO"
         raise Refused("UnknownFormat", message)
+    fields = msgspec.json.decode(raw, type=dict[str, Any])
+    if unknown := {*fields, *fields.get("xl", ()), *fields.get("fs", ())} - _FIELDS:
+        advice = "use `trilith import s3` on the running server"
+        raise Refused("UnknownFormat", f"{file} has the unknown field {min(unknown)[:80]!r}; {advice}")
     ids = [drive for one in found.xl.sets for drive in one]
     if found.format != "fs" and (found.xl.this not in ids or len({*ids}) < len(ids)):
         raise OSError(0, "its sets do not name each drive once", file)

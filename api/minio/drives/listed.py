@@ -8,6 +8,7 @@ import msgspec
 from api.client.s3_writes import tagging_header
 from api.http.timestamps import iso_time
 from api.importing.listing import PAGE_KEYS, Plain, Version, tags_text
+from api.importing.metadata import OF_MINIO
 from api.importing.scratch import Scratch
 from api.minio.drives.objects import Object
 from api.minio.drives.shards import spans_of
@@ -36,7 +37,8 @@ def _plain(found: Object) -> Plain | None:
     headers.pop("x-amz-checksum-type", None)
     if found.tags:
         headers["x-amz-tagging"] = tagging_header(found.tags)
-    return None if spans is None or SNOWBALL in headers else Plain(headers, spans)
+    loses_a_header = any(name.startswith((SNOWBALL, OF_MINIO)) for name in headers)
+    return None if spans is None or loses_a_header else Plain(headers, spans)
 
 
 class Listings(Scratch):

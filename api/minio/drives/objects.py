@@ -6,6 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from urllib.parse import parse_qsl
 
+from api.importing.metadata import OF_MINIO
 from api.minio.drives.encryption import PACKAGE_BYTES, PACKAGE_OVERHEAD, SSE, MasterKey, decrypt, derive, unseal
 from api.minio.drives.frames import Cursor, frames
 from api.minio.drives.shards import Check, stored_bytes
@@ -40,8 +41,13 @@ _SEALED = 0x20
 
 _SHOWN = (
     *("content-type", "content-language", "content-encoding", "content-disposition", "cache-control", "expires"),
-    *("x-amz-meta-", "x-amz-object-lock-", "x-amz-storage-class", "x-amz-website-redirect-location"),
+    *("x-amz-meta-", "x-amz-object-lock-", "x-amz-storage-class", "x-amz-website-redirect-location", OF_MINIO),
 )
+_HIDDEN = (
+    *("etag", "md5sum", "x-amz-tagging", "x-amz-restore", "x-amz-server-side-encryption", "x-amz-checksum-"),
+    *("x-minio-multipart-checksum", "x-minio-replication-"),
+)
+"""The beginnings of the stored headers that arrive in another way, or only describe MinIO's own work."""
 _NAME, _ETAG = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\w.-]{0,128}", re.ASCII)
 _MD5 = re.compile(r"[0-9a-f]{32}(?:-([0-9]{1,5}))?")
 _LINE_ENDS = str.maketrans("\r\n\0", "   ")
@@ -89,6 +95,12 @@ class Object:
         if not (text := self.stored.metadata.get("x-amz-tagging")):
             return {}
         return dict(parse_qsl(text.encode("latin-1").decode(errors="replace"), keep_blank_values=True))
+
+    @property
+    def headers_left_out(self) -> list[str]:
+        """The names of the stored headers that a copy lacks: MinIO's own user metadata, and unknown headers."""
+        names = self.stored.metadata
+        return [name for name in names if name.startswith(OF_MINIO) or not name.startswith(_SHOWN + _HIDDEN)]
 
     def headers(self) -> dict[str, str]:
         """The headers about content, user metadata, lock and encryption."""

@@ -28,8 +28,11 @@ class _Part(msgspec.Struct, rename="camel"):
     actual_size: int = 0
 
 
-class _Metadata(msgspec.Struct):
+class _Metadata(msgspec.Struct, forbid_unknown_fields=True):
     version: str
+    format: str = ""
+    minio: object = None
+    checksum: object = None
     meta: dict[str, str] | None = None
     parts: Annotated[list[_Part], msgspec.Meta(max_length=PARTS_MAX)] | None = None
 
@@ -58,6 +61,12 @@ class PlainFiles:
         except (*UNDECODABLE, ValueError) as error:
             return damaged_key(name, f"its fs.json cannot be read: {str(error)[:200]}")
         return StoredKey(name, [version] if version else [])
+
+    def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
+        """The files of a key, and no data folders. For a key that is an empty folder, this names a file that the
+        folder lacks, because the empty parents of each file are removed."""
+        path = f"{bucket}/{key.name}"
+        return [f"{path}absent" if path.endswith("/") else path, f"{SYSTEM}/buckets/{path.rstrip('/')}/fs.json"], []
 
     def keys(self, bucket: str) -> Iterator[StoredKey]:
         """All keys below a folder. Raises Refused (CannotRecord)."""

@@ -19,6 +19,7 @@ _BOOKKEEPING = (
         "replica-",
         "replication-",
         "tier-",
+        "ilm-atier",
         "archive-",
     ),
 )

@@ -11,19 +11,27 @@ from dataclasses import dataclass, field
 
 from blake3 import blake3
 
+from api.iam.entities.aws_policies import DOCUMENTS
 from api.importing.listing import Version
 from api.importing.report import Names
+from api.minio.config.sections import sections_of
+from api.minio.config.settings import openid_settings
+from api.minio.config.variables import Variables
 from api.minio.drives.listed import Listings, listed
 from api.minio.drives.objects import Object
 from api.minio.drives.stored import StoredKey
 from api.minio.drives.users import plan_users, user_files
 from api.minio.drives.volume import DEFAULT_ROOT, Volume
+from api.minio.users.plan import UserPlan
+from api.operations.names import invalid_bucket
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
 
 _OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
 """The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed.
 The first two are about twice the times that were measured on two cores with the files in the page cache."""
+
+_BLOCK_BYTES = 4 * KIB
 
 
 @dataclass(slots=True)
@@ -39,18 +47,26 @@ class BucketSurvey:
 class Survey:
     """All sizes are what clients get.
 
-    `small_bytes` are in versions under 1 MiB, and `inline_bytes` in versions of up to 4 KiB. `saved_bytes` is what
-    MinIO's compression saves on versions that are not encrypted. `unverified` counts the plain files that nothing can
-    verify. `losses` cannot be carried over, and `notes` are harmless.
+    `small_bytes` are in versions under 1 MiB, and `inline_bytes` in versions of up to 4 KiB. The larger versions have
+    `large_parts`. `saved_bytes` is what MinIO's compression saves on versions that are not encrypted. `largest_key` has
+    the bytes of all versions of a key. A move frees `freed_small` and `freed_large` bytes on all drives together.
+
+    `unverified` counts the plain files that nothing can verify. `losses` cannot be carried over, and `notes` name the
+    other differences. `headers_left_out` has an object for each header that copies lack.
     """
 
     buckets: list[BucketSurvey] = field(default_factory=list)
     small_bytes: int = 0
     inline_bytes: int = 0
+    large_parts: int = 0
+    freed_small: int = 0
+    freed_large: int = 0
+    largest_key: tuple[int, str] = (0, "")
     compressed_bytes: int = 0
     saved_bytes: int = 0
     bytes_by_coding: Counter[tuple[int, int]] = field(default_factory=Counter)
     unverified: int = 0
+    headers_left_out: Names = field(default_factory=Names)
     users: int = 0
     losses: Names = field(default_factory=Names)
     notes: list[str] = field(default_factory=list)
@@ -101,14 +117,17 @@ def survey(
             listings.put(name, versions)
         else:
             deque(versions, 0)
+    for header, example in found.headers_left_out.first.items():
+        found.notes.append(f"the header {header[:80]!r} is left out, for example of {example}")
     for path in user_files(volume):
         with contextlib.suppress(Corrupt):
             found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
     if users:
         plan = plan_users(volume, DEFAULT_ROOT)
         found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
-        for what, reason in plan.losses.items():
+        for what, reason in (*plan.losses.items(), *_unknown_sign_in(volume, plan)):
             found.losses.add(what, reason)
+        found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
         if not any(key.of_root for key in plan.keys.values()):  # nothing shows that MINIO_ROOT_USER is right
             for name, parent in plan.of_other_roots.items():
                 remedy = "if that is MinIO's current root user, correct MINIO_ROOT_USER; otherwise the key is dead"
@@ -122,8 +141,26 @@ def fingerprint(volume: Volume) -> str:
     return survey(volume, users=False).fingerprint
 
 
+def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
+    """The settings for sign-in that may give more rights here than in MinIO, each with the reason."""
+    stored: dict[str, str] = {}
+    with contextlib.suppress(Corrupt):  # the takeover names that loss
+        stored = volume.config()
+    for name, value in stored.items():
+        if name.startswith("MINIO_IDENTITY_") and not sections_of({name: value}):
+            yield f"the setting {name} of `mc admin config`", "it is unknown, and may limit who signs in"
+    here = {name.lower(): name for name in (*DOCUMENTS, *plan.policies)}
+    for issuer in openid_settings(Variables(volume.variables, stored))["oidc"]:
+        for name in issuer.get("policies", ()):
+            if (meant := here.get(name.lower())) and (meant != name or plan.is_missing(name)):
+                why = f"here that name means the policy {meant}, which these users lack in MinIO; correct the setting"
+                yield f"the role policy {name} of {issuer['issuer']}", why
+
+
 def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
     found.buckets.append(BucketSurvey(name))
+    if reason := invalid_bucket(name):
+        found.losses.add(name, f"the bucket's name is not valid in S3: {reason}")
     try:
         settings = volume.bucket_settings(name)
         found.add_to_fingerprint(name, sorted(settings.documents.items()))
@@ -143,6 +180,7 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
 
 
 def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
+    contents, stays = list[Object](), bucket.name in found.losses.first
     for stored in key.versions:
         is_dated = bool(stored.coding) or "etag" not in stored.metadata
         size = sum(part.stored_bytes for part in stored.parts)
@@ -153,17 +191,38 @@ def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey
         except Corrupt as error:
             found.losses.add(f"{bucket.name}/{key.name}", error.message)
             yield Version(key.name, stored.id, "", damage=error.message)
+            stays = True
             continue
         yield listed(key.name, stored, content)
         bucket.objects += 1
         if content is not None:
             bucket.bytes += content.size
+            for header in content.headers_left_out:
+                found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
+                stays = True
             _add_content(found, content, size)
+            contents.append(content)
+    found.largest_key = max(found.largest_key, (sum(one.size for one in contents), f"{bucket.name}/{key.name}"))
+    for one in () if stays else contents:
+        _add_freed(found, one)
+    if contents and not stays:
+        found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # each drive's file about the key
+
+
+def _add_freed(found: Survey, content: Object) -> None:
+    stored = content.stored
+    needed = stored.coding.data if stored.coding else 1
+    freed = sum(part.stored_bytes for part in stored.parts) * len(stored.shards) // needed
+    if content.size < MIB:
+        found.freed_small += freed
+    else:
+        found.freed_large += freed
 
 
 def _add_content(found: Survey, content: Object, stored_bytes: int) -> None:
     size = content.size
     found.small_bytes += size if size < MIB else 0
+    found.large_parts += len(content.part_sizes) if size >= MIB else 0
     found.inline_bytes += size if size <= 4 * KIB else 0
     if content.is_compressed:
         found.compressed_bytes += size

@@ -1,6 +1,7 @@
 """Parses MinIO's files about buckets, pools and its configuration. Pure. All functions raise Corrupt (Unreadable)."""
 
 import contextlib
+import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
@@ -19,9 +20,13 @@ _DOCUMENTS = {
     "encryption": ("EncryptionConfigXML", "bucket-encryption.xml"),
     "tagging": ("TaggingConfigXML", "tagging.xml"),
     "replication": ("ReplicationConfigXML", "replication.xml"),
+    "cors": ("CorsConfigXML", "cors.xml"),  # only Silo stores CORS rules
     QUOTA: ("QuotaConfigJSON", "quota.json"),
 }
 """By S3's query parameter: the field in `.metadata.bin`, and the file of releases that had no `.metadata.bin`."""
+
+_OTHER_FIELDS = re.compile(r"Name|Created|LockEnabled|.*UpdatedAt|BucketTargets.*")
+"""The further fields in `.metadata.bin`. The setting `replication` names the targets."""
 
 _OF_OLD_LOCK = {
     "object-lock": b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
@@ -77,8 +82,7 @@ def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
         fields = _unpacked(raw, dict[str, Any])
         stored = {name: found for name, (field, _) in _DOCUMENTS.items() if (found := fields.pop(field, None))}
         documents = (_OF_OLD_LOCK if fields.get("LockEnabled") else {}) | msgspec.convert(stored, dict[str, bytes])
-    others = [name for name, value in fields.items() if value and isinstance(value, bytes)]
-    unknown = tuple(name[:80] for name in others if not name.startswith("BucketTargets"))  # `replication` names those
+    unknown = tuple(name[:80] for name, value in fields.items() if value and not _OTHER_FIELDS.fullmatch(name))
     return BucketSettings(documents, unknown)
 
 

@@ -1,14 +1,14 @@
 """Imports a volume: first MinIO's master key and its users, because objects and bucket policies name them."""
 
-from pathlib import Path
+from collections.abc import Callable
 from typing import NamedTuple
 
 from api.client.endpoint import Access
 from api.client.http import Client
 from api.importing.report import Names, Report
-from api.importing.run import JOBS_MAX, BucketPlan, Options, Plan, run_import
+from api.importing.run import BucketPlan, Options, Plan, run_import
 from api.minio.drives.client import source_of
-from api.minio.drives.survey import Survey, survey
+from api.minio.drives.survey import Survey
 from api.minio.drives.users import plan_users
 from api.minio.drives.volume import Volume
 from api.minio.users.creation import Creation
@@ -25,16 +25,6 @@ class Outcome(NamedTuple):
     created: dict[str, int]
 
 
-def import_volume(
-    volume: Volume, access: Access, operator: Access, record: Path, report: Report, found: Survey | None = None
-) -> Outcome:
-    """Import everything into a cluster that has MinIO's root key. `found` saves a walk. Raises Unavailable if the
-    cluster is down or full, and Refused (CannotRead) if this process may not read the files."""
-    found = found or survey(volume, users=False)
-    options = Options(record=record, small_jobs=JOBS_MAX)
-    return import_surveyed(volume, found, access, operator, options, report, root=access.access_key)
-
-
 def import_surveyed(
     volume: Volume,
     found: Survey,
@@ -44,10 +34,12 @@ def import_surveyed(
     report: Report,
     *,
     root: str | None,
+    before_objects: Callable[[Names], None] = lambda _: None,
 ) -> Outcome:
     """Import the buckets of a survey. A repeated call continues an interrupted one. `report` gets the outcome too.
 
-    `root` is the `default_root` of `plan_users`, or None to import no users. Raises the errors that are not about one
+    `root` is the `default_root` of `plan_users`, or None to import no users. `before_objects` gets the losses that are
+    known before the first object is copied. Raises the errors that are not about one
     object or user: the cluster is unavailable or full, or MinIO's files may not be read.
     """
     notes, losses, created = _add_named_key(volume, operator), dict(found.losses.first), {}
@@ -57,6 +49,7 @@ def import_surveyed(
         creation.run()
         notes += [f"{what}: {reason}" for what, reason in users.notes.items()]
         losses, created = users.losses | losses, creation.created
+    before_objects(Names(len(losses) + found.losses.count - len(found.losses.first), losses))
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
     run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
     if not report.is_complete and not report.failed.count + report.conflicts.count:

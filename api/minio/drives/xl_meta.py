@@ -34,13 +34,13 @@ type _Id = Annotated[bytes, Meta(min_length=16, max_length=16)]
 type _Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
-class _Marker(msgspec.Struct, kw_only=True):
+class _Marker(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     id: _Id = field(name="ID")
     modified_ns: _Natural = field(name="MTime")
     internal: dict[str, bytes | None] | None = field(name="MetaSys", default=None)
 
 
-class _Object(_Marker, kw_only=True, forbid_unknown_fields=True):
+class _Object(_Marker, kw_only=True):
     data_folder: _Id = field(name="DDir")
     code: int = field(name="EcAlgo")
     data: Annotated[int, Meta(ge=1, le=SET_DRIVES_MAX)] = field(name="EcM")
@@ -58,13 +58,15 @@ class _Object(_Marker, kw_only=True, forbid_unknown_fields=True):
     part_indexes: Raw = field(name="PartIdx", default=Raw())
 
 
-class _Body(msgspec.Struct):
+class _Body(msgspec.Struct, forbid_unknown_fields=True):
     kind: int = field(name="Type")
     content: _Object | None = field(name="V2Obj", default=None)
     marker: _Marker | None = field(name="DelObj", default=None)
+    old_content: Raw = field(name="V1Obj", default=Raw())
+    written_by: int = field(name="v", default=0)
 
 
-class _OldMetadata(msgspec.Struct):
+class _OldMetadata(msgspec.Struct, forbid_unknown_fields=True):
     bodies: Annotated[list[_Body], Meta(max_length=VERSIONS_MAX)] = field(name="Versions")
 
 

@@ -38,7 +38,7 @@ from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.takeover import refuse_minio_data
+from cluster.local.takeover import hidden_clusters, outer_folder, refuse_minio_data
 from cluster.ports import is_loopback, parse_listen
 
 _BLANK = Config(format=1, cluster_id="")
@@ -82,6 +82,10 @@ def run_server(arguments: Arguments) -> None:
             config = _separate_members(config, working)
         folders.refresh(trusts_base=True)
         empty, others = foreign_folders(config, working)
+        for hidden in (found for one in working if config.takeover for found in hidden_clusters(outer_folder(one))):
+            say(
+                f"warning: the objects of the cluster in {hidden} are not served; `trilith server {hidden}` serves them"
+            )
         _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
         steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
         hand_over(variables)
@@ -222,7 +226,7 @@ def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -
         raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
     if "takeover" not in fields:  # a drive of MinIO may have been too slow for the check for a takeover
         refuse_minio_data(folders)
-    fields["limits"] = settings.first_limits(len(folders))
+    fields.setdefault("limits", settings.first_limits(len(folders)))
     stored = replace(spec, listen=None, admin_listen=None, admin_port=None, insecure_listen=False)
     create_locked(stored, key, forks=True, **fields)
 

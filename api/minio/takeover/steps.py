@@ -6,13 +6,16 @@
 4. Copy. Each step can be repeated, so the next start continues after a kill.
 5. Check that MinIO's files have not changed, because MinIO holds no lock while it runs. Record the end on the drives.
 
-After a finished takeover, this runs again only if MinIO may have run since. It then only compares MinIO's data with
+A move (`api.minio.takeover.move`) makes the check of step 5 before it removes the first of MinIO's files.
+
+After a finished copy, this runs again only if MinIO may have run since. It then only compares MinIO's data with
 the copied state.
 
 `closed_ports` holds the server's ports during a takeover, in a process of its own, so that the copy delays no liveness
 check.
 """
 
+import dataclasses
 import math
 import mmap
 import os
@@ -42,22 +45,36 @@ from api.host.folders.folder_set import FolderSet, require_rights
 from api.host.run import open_folders, run
 from api.host.spec import HostSpec
 from api.host.waiting_port import serve_waiting
-from api.importing.report import Report, Total, progress
-from api.minio.config.guards import unobeyed
-from api.minio.config.settings import given_settings
+from api.importing.report import Names, Report, Total, progress
+from api.importing.run import JOBS_MAX, Options
 from api.minio.config.stored import write_stored
-from api.minio.config.targets import given_targets
-from api.minio.config.variables import Variables
 from api.minio.drives.files import state_of_files
 from api.minio.drives.listed import Listings
-from api.minio.drives.survey import Survey, fingerprint, survey
+from api.minio.drives.removal import (
+    Journal,
+    buckets_with_files,
+    close_drives,
+    finish_removal,
+    open_drives,
+    remove_empty_buckets,
+)
+from api.minio.drives.survey import Survey, fingerprint
 from api.minio.drives.volume import Volume
-from api.minio.drives.whole import Outcome, import_volume
-from api.minio.server import settings
+from api.minio.drives.whole import Outcome, import_surveyed
 from api.minio.server.steps import store_targets
-from api.minio.takeover import plan
 from api.minio.takeover.child import forked
-from api.minio.takeover.plan import describe_losses, require_accepted, require_accepted_change, section
+from api.minio.takeover.findings import Findings, examine
+from api.minio.takeover.move import Move, running_minio
+from api.minio.takeover.plan import (
+    TakeoverPlan,
+    describe_losses,
+    refuse_partial_volume,
+    require_accepted,
+    require_accepted_change,
+    section,
+    wants_move,
+)
+from api.minio.takeover.read_back import read_back
 from api.server.certificates import Certificate
 from api.server.sockets import bind
 from api.terminal import say
@@ -67,9 +84,18 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, s
 from cluster.local.endpoints import STARTING_FILE, Endpoints
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
-from cluster.local.takeover import COPYING_VARIABLE, RECORD_NAME, REPORT_FILE, has_cluster, may_have_run, stamps_of
+from cluster.local.takeover import (
+    COPYING_VARIABLE,
+    MINIO_NAME,
+    RECORD_NAME,
+    REPORT_FILE,
+    has_cluster,
+    may_have_run,
+    stamps_of,
+)
 from cluster.ports import join_listen
-from cluster.text import plural
+from cluster.text import human_bytes, plural
+from cluster.work_folder import INNER_NAME
 
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
@@ -77,6 +103,7 @@ _RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _AGAIN_S = 5
+_STOP_MINIO = "Stop MinIO, and start Trilith again"
 
 
 class _Copied(Refused):
@@ -118,55 +145,82 @@ class Takeover:
         return Volume(self.given, self.variables)
 
     @cached_property
-    def _survey(self) -> Survey:
+    def _findings(self) -> Findings:
         say(f"reading the data of MinIO in {shlex.join(map(str, self.given))}")
         self._stamps, self._files = stamps_of(self.given), state_of_files(self.given)
-        found, stored = survey(self._volume, listings=self._listings), {}
-        try:
-            stored = self._volume.config()
-        except TrilithError as error:
-            found.losses.add("the settings of `mc admin config`", error.message)
-        variables = Variables(stored | self.variables)
-        self._settings, self._targets = given_settings(variables), given_targets(variables)
-        self._stored = stored
-        for name, reason in unobeyed(variables).items():
-            found.losses.add(f"the setting {name} of `mc admin config`", reason)
-            stored.pop(name, None)
-        if unused := [name for name in variables.unused if name in stored]:
-            found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
-        return found
+        return examine(self._volume, self._listings)
+
+    @property
+    def _survey(self) -> Survey:
+        return self._findings.survey
 
     def _plan(self) -> dict[str, Any]:
         """Print the plan, and return the fields of the new configuration."""
+        refuse_partial_volume(self.given)
         for path in self.spec.folders:
             require_rights(path)
-        found, limits = self._survey, settings.first_limits(len(self.spec.folders))
-        storage = plan.choose_storage(found.coding, len(self.spec.folders), self.spec.copies)
-        spaces = plan.measure_space(found, storage, self.spec.folders, limits, compresses="compress" in self._settings)
+        moves = wants_move()
+        planned = self._approved(TakeoverPlan.of(self._findings, self.spec.folders, self.spec.copies, moves=moves))
+        state = TakeoverConfig(fingerprint=self._survey.fingerprint, moves=moves)
+        return {"coded": planned.storage.coded, "limits": planned.limits, "takeover": state}
+
+    def _approved(self, planned: TakeoverPlan) -> TakeoverPlan:
+        """Print a plan. Raises Refused (NoRoom, WouldLoseData, MinioChanged)."""
+        found = self._survey
         _say_all(
-            section(
-                "Trilith copies this data once, and leaves MinIO's files as they are:",
-                plan.describe(found, storage, spaces),
-            ),
-            section("notes:", found.notes),
-            describe_losses(found.losses),
+            section(planned.title, planned.describe()), section("notes:", found.notes), describe_losses(found.losses)
         )
-        plan.require_space(spaces)
+        planned.require_space()
         require_accepted(found.losses)
-        return {"coded": storage.coded, "takeover": TakeoverConfig(fingerprint=found.fingerprint)}
+        if planned.moves:
+            self._require_stopped()
+        return planned
 
     def _fill(self, folders: FolderSet, state: TakeoverConfig) -> None:
-        self._require_same(self._survey.fingerprint, state)
-        values = {key: value for key, value in self._settings.items() if key != _AUTO_ENCRYPTION}
-        write_stored(change_settings(load(folders.base / FILE_NAME), values, write=True), self._stored)
+        drives = self._volume.layout.folders
+        if (earlier := finish_removal(drives)) is None:
+            open_drives(drives)
+            self._require_same(self._survey.fingerprint, state)
+        else:
+            close_drives(drives)
+            say(f"continuing the move after {plural(earlier.versions, 'version')} with {human_bytes(earlier.bytes)}")
+        planned = TakeoverPlan.of(self._findings, self.spec.folders, self.spec.copies, moves=True)
+        if not state.moves and (earlier or wants_move()):  # an unfinished copy goes on as a move
+            if not earlier:
+                self._approved(planned)
+            _record(folders, state := replace(state, moves=True))
+        values = {key: value for key, value in self._findings.settings.items() if key != _AUTO_ENCRYPTION}
+        config = change_settings(load(folders.base / FILE_NAME), values, write=True)
+        write_stored(config, self._findings.stored)
         folders.refresh(trusts_base=True)
+        self._earlier, self._move = earlier or Journal(), None
+        if state.moves:
+            working = [one.path for one in folders.own if not one.problem]
+            spaces = dataclasses.replace(planned, folders=working).spaces(config.limits)
+            safe = partial(self._read_back, folders)
+            unchanged = partial(self._require_unchanged, state)
+            self._move = Move(self._volume, earlier, spaces, self._survey.bytes, safe, unchanged)
         outcome = self._run_privately(folders)
+        if self._move is None:
+            self._require_unchanged(state)
+        self._finish(folders, replace(state, stamps=self._stamps), outcome)
+
+    def _read_back(self, folders: FolderSet, bucket: str, keys: Sequence[str]) -> None:
+        read_back(load(folders.base / FILE_NAME), bucket, keys, sum(bool(one.problem) for one in folders.own))
+
+    def _require_unchanged(self, state: TakeoverConfig) -> None:
+        """Raises Refused (MinioChanged) if MinIO has changed its data since the survey, or still runs."""
         say("checking that MinIO's data has not changed meanwhile")
         if state_of_files(self.given) != self._files:
             self._require_same(fingerprint(Volume(self.given, self.variables)), state)
-        if may_have_run(state := replace(state, stamps=self._stamps), self.given):
-            raise Refused("MinioChanged", "MinIO still runs on these folders. Stop MinIO, and start Trilith again")
-        self._finish(folders, state, outcome)
+        if not {*stamps_of(self.given)} <= {*self._stamps}:
+            raise Refused("MinioChanged", f"MinIO still runs on these folders. {_STOP_MINIO}")
+        if state.moves:
+            self._require_stopped()
+
+    def _require_stopped(self) -> None:
+        if pid := running_minio(self._volume.layout.folders):
+            raise Refused("MinioChanged", f"MinIO still runs on these folders, as process {pid}. {_STOP_MINIO}")
 
     def _run_privately(self, folders: FolderSet) -> Outcome:
         private = replace(self.spec, listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)
@@ -209,36 +263,70 @@ class Takeover:
                 (config.path(config.run) / STARTING_FILE).write_text(line)
                 if time.monotonic() >= said_at + _LINE_S:
                     said_at = time.monotonic()
-                    say(f"copying: {line}")
+                    say(f"{'moving' if self._move else 'copying'}: {line}")
 
         show(f"0 of {found.objects:,} objects")
-        store_targets(self._targets, config, endpoints)
+        store_targets(self._findings.targets, config, endpoints)
         access, operator = local(config, endpoints.object), local(config, endpoints.operator)
-        record = Path(config.home, RECORD_NAME)
+        options = Options(record=Path(config.home, RECORD_NAME), small_jobs=JOBS_MAX, mover=self._move)
         with progress(report, Total(found.objects, found.bytes, is_known=True), show, 1.0):
-            outcome = import_volume(self._volume, access, operator, record, report, found)
+            outcome = import_surveyed(
+                self._volume,
+                found,
+                access,
+                operator,
+                options,
+                report,
+                root=access.access_key,
+                before_objects=self._before_objects,
+            )
+        if (missing := self._earlier.versions - report.count.surplus) > 0:
+            reason = f"{missing:,} versions that an earlier start has moved are missing in {INNER_NAME}"
+            outcome.losses.add("moved versions", reason)
         with S3Client(access) as client:
             for bucket in found.buckets:
                 with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
                     _abort_uploads(client, bucket.name)
         return outcome
 
+    def _before_objects(self, losses: Names) -> None:
+        """A move needs the consent to all known losses before it removes anything. Raises Refused (WouldLoseData)."""
+        if self._move and self._move.journal is None and losses.count > self._survey.losses.count:
+            _say_all(describe_losses(losses))
+            require_accepted(losses)
+
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
+        notes += [
+            f"{what} ({count:,} objects that an earlier start has moved)" for what, count in self._earlier.lost.items()
+        ]
         if outcome.unverified:
             notes.append(f"no ETag or checksum verifies the whole content of {plural(outcome.unverified, 'version')}")
         text = _say_all(section("notes:", notes), describe_losses(losses))
-        require_accepted(losses)
+        require_accepted(losses, is_moved=bool(self._move and self._move.journal))
+        if self._move:
+            self._move.begin()  # a volume without objects is closed to MinIO too
         for one in (one for one in folders.own if text and not one.problem):
             write_file(one.path / REPORT_FILE, f"{text}\n".encode(), 0o600)
         names = tuple(name.encode(errors="replace").decode() for name in [*losses.first][:_NAMES_MAX])
-        buckets = tuple(one.name for one in self._survey.buckets[: _NAMES_MAX + 1])
+        drives, surveyed = self._volume.layout.folders, [one.name for one in self._survey.buckets]
+        buckets = buckets_with_files(drives, surveyed) if state.moves else surveyed
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        state = replace(state, losses=losses.count, notes=len(notes), first_losses=names, first_buckets=buckets)
+        state = replace(
+            state,
+            losses=losses.count,
+            notes=len(notes),
+            first_losses=names,
+            first_buckets=tuple(buckets[: _NAMES_MAX + 1]),
+        )
         _record(folders, replace(state, finished=now))
         for one in (one for one in folders.own if not one.problem):
             shutil.rmtree(one.path / RECORD_NAME, ignore_errors=True)
-        say("the takeover is finished; MinIO's files are unchanged, and `trilith status` names them")
+        left = "MinIO's files are unchanged, and `trilith status` names them"
+        if state.moves:
+            remove_empty_buckets(drives, surveyed)
+            left = f"what was not moved stays in {', '.join([MINIO_NAME, *buckets])}"
+        say(f"the takeover is finished; {left}")
 
     def _compare(self, folders: FolderSet, state: TakeoverConfig) -> None:
         given = [outer for outer, one in zip(self.given, folders.folders, strict=True) if not one.hangs]

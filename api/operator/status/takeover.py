@@ -41,8 +41,12 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         names = ", ".join((MINIO_NAME, *state.first_buckets[:NAMES_MAX]))
         names += " and the folders of the other buckets" * (len(state.first_buckets) > NAMES_MAX)
         first = f"read .trilith/{REPORT_FILE}, and " * bool(state.losses or state.notes)
-        advice = f"When you need no way back, {first}delete {names} there. Keep .trilith"
-        report.add("advice", f"MinIO's files are still in {where}. {advice}")
+        if state.moves:
+            text = f"the move has left MinIO's settings and all that was not carried over in {where}"
+            report.add("advice", f"{text}. When you need neither, {first}delete {names} there. Keep .trilith")
+        else:
+            advice = f"When you need no way back, {first}delete {names} there. Keep .trilith"
+            report.add("advice", f"MinIO's files are still in {where}. {advice}")
 
 
 def _look(config: Config, state: TakeoverConfig) -> tuple[list[Path], bool]:
