@@ -37,6 +37,7 @@ from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import allow_idling
+from cluster.local.first_layout import began_as_server
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
 from cluster.ports import check_exposure
@@ -241,7 +242,7 @@ async def _make_default_bucket(apps: Apps, config: Config) -> float:
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
-    if found is None and not (config.s3.like_minio or apps.nodes.is_extra):  # MinIO starts without a bucket
+    if found is None and not (began_as_server(config) or apps.nodes.is_extra):  # MinIO starts without a bucket
         with suppress_refused("BucketAlreadyExists"):  # replicas, because the disks for a coding are not known yet
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
     apps.process.bucket_made.set()

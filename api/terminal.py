@@ -1,4 +1,4 @@
-"""What a process writes for a person: messages, progress and errors on standard error, and JSON on standard output.
+"""What a process writes for a person: messages, progress and errors on standard error, and results on standard output.
 
 The commands use this module, and so do the host and the other processes that a person watches. A progress bar appears
 only on a terminal. An error ends the process with a code of `CommandExit` and a one-line message.
@@ -25,6 +25,12 @@ def say(text: str) -> None:
     """Print a message to standard error, which may be closed."""
     with contextlib.suppress(OSError):
         click.echo(text, err=True)
+
+
+def print_result(text: str) -> None:
+    """Print the result of a step to standard output, which may be closed."""
+    with contextlib.suppress(OSError):
+        click.echo(text)
 
 
 @contextlib.contextmanager

@@ -330,6 +330,16 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """Whether the file has a password for sign-in or the URL for alerts, so that only its owner may read it."""
         return bool(self.ldap.bind_password or self.alerts.webhook) or any(each.client_secret for each in self.oidc)
 
+    @property
+    def sign_in_warning(self) -> str:
+        """The risk that the operator has accepted by a setting for sign-in without verified TLS, or else the empty
+        string."""
+        if any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in self.oidc):
+            return "oidc.discovery_url has no https://, so whoever is on the network to the issuer can forge a sign-in"
+        if self.ldap.urls and self.ldap.tls != "verified":
+            return f"ldap.tls is {self.ldap.tls}, so whoever is on the network to the directory can read the passwords"
+        return ""
+
     def issuers(self) -> tuple[OidcConfig, ...]:
         """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""
         return tuple(
@@ -422,7 +432,6 @@ def invalid(config: Config) -> str | None:
         or _invalid_s3(config.s3)
         or invalid_oidc(config.oidc)
         or config.ldap.invalid()
-        or _insecure_sign_in(config)
         or _invalid_webhook("audit", config.audit.webhook)
         or _invalid_webhook("alerts", config.alerts.webhook)
         or config.outbound.invalid()
@@ -473,13 +482,6 @@ def _invalid_names(names: list[str]) -> str | None:
             return f"node name {name!r} is not allowed: 1 to 63 letters, digits and hyphens, and not 'supervisor'"
     doubled = {name for name in names if names.count(name) > 1}
     return f"node names are given twice: {', '.join(sorted(doubled))}" if doubled else None
-
-
-def _insecure_sign_in(config: Config) -> str | None:
-    is_plain = any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in config.oidc)
-    if (is_plain or config.ldap.tls != "verified") and not config.s3.like_minio:
-        return f"{'oidc.discovery_url without https://' if is_plain else 'this ldap.tls'} needs s3.like_minio"
-    return None
 
 
 def _invalid_s3(section: S3Config) -> str | None:

@@ -15,6 +15,8 @@ RETIRED_FILE = "credentials.retired"
 """Has a hash of each secret that `trilith key rotate-root` has replaced, so that no variable brings one back."""
 APPLIED_VARIABLES_FILE = "variables.applied"
 """Names the settings that MinIO's variables have set. Each release has written it in servers, and only there."""
+FIRST_LAYOUT_FILE = "layout.first"
+"""States whether the cluster began as one of `trilith server` (`cluster.local.first_layout`)."""
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 AUTHORITY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
@@ -55,6 +57,7 @@ HOST_FILES = (
     HostFile("restoring"),
     HostFile("joining.json"),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
+    HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile("settings.applied.toml"),
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # last: it marks a cluster until all else is set aside
 )

@@ -136,6 +136,9 @@ COMMAND_AS_PROGRAM = re.compile(
 )
 """The ways in which source can start the command as a subprocess."""
 
+RUNNING_THE_COMMAND = (COMMAND_LINE, "chaos", "api.host.__main__")
+"""The entry point of a detached supervisor executes `trilith up` when another release is installed."""
+
 RELEASED_PROGRAMS = (
     "api.backup",
     "api.backup.requested",
@@ -144,6 +147,14 @@ RELEASED_PROGRAMS = (
     "api.cli.main",
 )
 """Running processes of earlier releases start these modules with `python -m`, beside the roles."""
+
+READING_LIKE_MINIO = (
+    *("api.s3", "api.iam", "api.minio.admin", "api.browsers", "api.server.forwarded", "api.operations.inventory"),
+    "api.declarations.inventories",  # checks a rule as the request of S3 does
+    "api.app",  # passes the setting to the handlers of requests
+    *("cluster.local.first_layout", "cluster.local.setup"),  # read the files of releases that stated no layout
+)
+"""`s3.like_minio` chooses how a request is understood and answered. It decides nothing about a host or about TLS."""
 
 DIALECTS = ("api.native", "api.s3")
 """They never import each other: what both need belongs to the operations."""
@@ -280,7 +291,7 @@ def violations(root: Path) -> list[str]:
             for line, module in imported(root, path):
                 if reason := violation(importer, module):
                     found.append(f"{importer}:{line} imports {module}: {reason}")
-            if not within(importer, (COMMAND_LINE, "chaos")) and COMMAND_AS_PROGRAM.search(path.read_text("utf-8")):
+            if not within(importer, RUNNING_THE_COMMAND) and COMMAND_AS_PROGRAM.search(path.read_text("utf-8")):
                 found.append(f"{importer} runs the command; call a function, or add a task to api.workers.tasks")
     return found
 
@@ -298,6 +309,18 @@ def cycle(root: Path) -> list[str]:
 
 def test_all_imports_follow_the_rules() -> None:
     assert violations(ROOT) == []
+
+
+def test_only_the_handlers_of_requests_read_the_dialect() -> None:
+    paths = (path for top in TOPS if top != "tests" for path in (ROOT / top).rglob("*.py"))
+    sources = {module_name(ROOT, path): text for path in paths if "like_minio" in (text := path.read_text("utf-8"))}
+    readers = {
+        module
+        for module, source in sources.items()
+        if any(isinstance(node, ast.Attribute) and node.attr == "like_minio" for node in ast.walk(ast.parse(source)))
+    }
+    assert "api.s3.dialect" in readers
+    assert [module for module in readers if not within(module, READING_LIKE_MINIO)] == []
 
 
 def test_each_module_that_the_product_starts_is_a_program() -> None:

@@ -29,6 +29,7 @@ from cluster.local.address import address_advice, apply_change
 from cluster.local.api_processes import fit_apis
 from cluster.local.create import STEWARD_NAME, require_shared_maps
 from cluster.local.endpoints import Endpoints
+from cluster.local.first_layout import note_first_layout
 from cluster.local.hosts import (
     has_moved,
     is_open_to_hosts,
@@ -143,10 +144,14 @@ def _run_roles(spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.St
         config = replace(config, steward=())
     if advice := address_advice(whole):
         say(advice)
+    if warning := whole.sign_in_warning:
+        say(f"warning: {warning}")
     foreground.check_startable(whole, config)
     _check_memory(config)
     if not folders.keeps_copies:  # a server uses only the folders that it is given
         note_location(whole)
+    with contextlib.suppress(OSError):  # a host also starts on a full drive
+        note_first_layout(whole)
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")

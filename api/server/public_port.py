@@ -15,6 +15,7 @@ from api.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.changes import POLL_S, wait_configured
+from cluster.local.first_layout import began_as_server
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
 from cluster.ports import is_loopback, join_listen
@@ -47,7 +48,7 @@ async def open_public_port(
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
-    if config.s3.like_minio and host == "0.0.0.0":  # noqa: S104 - MinIO answers over IPv6 too at this address
+    if host == "0.0.0.0" and began_as_server(config):  # noqa: S104 - MinIO answers over IPv6 too at this address
         host = "::"
     folder, logged = config.path(config.identity.tls), ""
     local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other

@@ -48,6 +48,7 @@ from cluster.config import (
 )
 from cluster.disk import Disk, StrPath
 from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
+from cluster.local.first_layout import began_as_server
 from cluster.log import configure
 from cluster.process import allow_open_files
 from metaraft.protocol.model import DEFAULT_BUCKET
@@ -210,7 +211,7 @@ async def _wait_until_empty(apps: Apps, config: Config) -> None:
     await apps.process.bucket_made.wait()
     while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110 - it has no event
         await trio.sleep(0.001)
-    if not config.s3.like_minio:
+    if not began_as_server(config):
         call = Call(Principal(apps.keyring.root, "root"), trio.current_time() + _START_S, next(apps.ids))
         await apps.operations.buckets.delete(DEFAULT_BUCKET, call)
 

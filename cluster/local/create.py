@@ -44,8 +44,9 @@ from cluster.config import (
 )
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
-from cluster.host_files import APPLIED_VARIABLES_FILE
+from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
+from cluster.local.first_layout import LAYOUTS
 from cluster.local.forks import as_fork, prepare_forks
 from cluster.local.hints import recover
 from cluster.local.hosts import is_this_host
@@ -152,6 +153,8 @@ def create(
             (directory / APPLIED_VARIABLES_FILE).touch()
         _create_keys(config, shape, origin)
         _prepare_all(draft, config, origin, forks=forks and prepare_forks())
+        if origin is None and not shape.is_server:  # a recovered cluster gets the file from its setup
+            write_file(directory / FIRST_LAYOUT_FILE, LAYOUTS[False].encode())
     except BaseException:
         _clear_interrupted(draft)
         raise

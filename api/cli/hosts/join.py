@@ -76,7 +76,7 @@ def join(
     write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
     say("starting the processes of this host")
     start_supervisor(folder)
-    if not complete_join(known, folder, apis, click.echo):
+    if not complete_join(known, folder, apis):
         sys.exit(CommandExit.INCOMPLETE)
 
 

@@ -138,6 +138,8 @@ def _change(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
     change_settings(config, values, write=False)  # refuse a bad value before anything is connected
     sharing = Sharing(config)
     wanted = change_settings(config, values, write=False)
+    if wanted.sign_in_warning != config.sign_in_warning:
+        warn(wanted.sign_in_warning)
     if values.get("audit.directory"):
         prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
     restarts = None if no_wait else Restarts(config)

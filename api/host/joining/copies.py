@@ -13,6 +13,7 @@ from api.host_sync.items import SETTING
 from api.terminal import say
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
+from cluster.local.first_layout import began_as_server
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Replicated
 
@@ -21,8 +22,8 @@ BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --c
 
 
 def gains_copies(config: Config) -> bool:
-    """Whether the cluster gets more copies with its third host. Only the host of the server knows that."""
-    return config.is_server and config.copies < COPIES
+    """Whether the cluster gets more copies with its third host."""
+    return config.copies < COPIES and began_as_server(config)
 
 
 def raise_copies(config: Config) -> None:

@@ -54,6 +54,7 @@ from cluster.identity import certify, read_cluster_keys, read_credentials, read_
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local import public
 from cluster.local.api_processes import further_names
+from cluster.local.first_layout import LAYOUTS, began_as_server
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
@@ -187,7 +188,7 @@ class Invitation:
             self._report(advice)
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
-        return msgspec.structs.replace(grant, tls_files=files)
+        return msgspec.structs.replace(grant, tls_files=files, first_layout=LAYOUTS[began_as_server(self._config)])
 
     async def _require_disks(self, lost: LostHost, join: Join, info: SpaceInfo) -> None:
         buckets = await schemes_in_use(MetaCalls(self._meta, self._config.timings))

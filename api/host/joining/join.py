@@ -46,13 +46,14 @@ from api.host.spec import HostSpec
 from api.recovery.quorum import find_voters
 from api.recovery.remains import Remains, find_disks, find_sources, free_aside, require_unused, set_files_aside
 from api.recovery.returning import is_old_disk, refuse_newer
-from api.terminal import say
+from api.terminal import print_result, say
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.host_files import FIRST_LAYOUT_FILE
 from cluster.identity import make_key, peer_role
 from cluster.local.api_processes import default_apis, note_automatic
 from cluster.local.create import ensure_private_folder, require_utf8_path
@@ -122,9 +123,8 @@ def start_supervisor(folder: Path) -> None:
     _retried(partial(_start_supervisor, folder))
 
 
-def complete_join(token: Token, folder: Path, apis: int | None = None, announce: Callable[[str], None] = say) -> bool:
-    """Add the disks and members of this host, whose supervisor runs. `announce` gets the sentence with the result.
-    Returns whether all processes run."""
+def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
+    """Add the disks and members of this host, whose supervisor runs. Returns whether all processes run."""
     state = _read_state(folder)
     assert state is not None
     assert state.grant is not None
@@ -146,7 +146,7 @@ def complete_join(token: Token, folder: Path, apis: int | None = None, announce:
         trio.run(_report, token, state.address)
     failed = _failed_services(config)
     names = ", ".join(sorted(state.grant.certificates.keys() - failed))
-    announce(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
+    print_result(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
     if failed:
         say("\n".join(failed.values()))
     elif endpoint := public_endpoint(config, state.address):
@@ -277,6 +277,8 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
     ]
     if grant.restored is not None:
         write_restored(folder, grant.restored)
+    if grant.first_layout:
+        write_file(folder / FIRST_LAYOUT_FILE, grant.first_layout.encode())
     for file, content, mode in files:
         if not file.exists():
             write_file(file, content.encode(), mode)

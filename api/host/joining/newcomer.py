@@ -18,7 +18,7 @@ from api.host.joining.join import complete_join, is_admitted, write_host
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, why_not_founder
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
-from api.terminal import print_error, say
+from api.terminal import print_error, print_result
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable
@@ -58,7 +58,7 @@ class Arrival:
                     self._is_creating = True
                     (self._folder / JOINING_FILE).unlink(missing_ok=True)
                     made = await run_step(create_cluster, self._founding_spec())
-                    say(f"made cluster {made.cluster_id} in {made.base}")
+                    print_result(f"made cluster {made.cluster_id} in {made.base}")
                     return
                 self._inviter = sorted(inviting)[(attempt - 1) % len(inviting)]
                 self._report(f"joining the cluster of {self._inviter}")

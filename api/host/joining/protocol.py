@@ -107,6 +107,7 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
     certificates (PEM). `members` names the members that move to the host, and `new_member` one that is added there.
     `removed` names the chunk daemons that the host replaces. `tls_files` has further files of the folder `tls`.
+    `first_layout` is the content of `FIRST_LAYOUT_FILE`; release 0.3 and earlier do not send it.
     """
 
     config: str
@@ -121,6 +122,7 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     new_member: str = ""
     tls_files: dict[str, bytes] = {}
     restored: Restored | None = None
+    first_layout: str = ""
 
     def __repr__(self) -> str:
         return f"Grant({self.chunkd!r}, [hidden])"

@@ -19,6 +19,7 @@ from api.operator.status.codings import read_codings, read_schemes
 from api.operator.status.replicas import chunks_have, read_damaged, read_sample
 from api.operator.status.report import NAMES_MAX, Report, Survey, listed
 from api.operator.status.rewrites import read_rewrites
+from cluster.local.first_layout import began_as_server
 from cluster.ports import host_of
 from metaraft.protocol.model import Coded, Replicated, Scheme, SpaceInfo, scheme_for
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
@@ -70,7 +71,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
     elif space.converting:  # their chunks count as lacking replicas only after the conversion
         facts.protection.summary.append("objects keep their former protection until they are converted")
-    if copies < 3 <= len({site.host for site in layout.sites}) and survey.config.is_server:
+    if copies < 3 <= len({site.host for site in layout.sites}) and began_as_server(survey.config):
         _advise_copies((await survey.shared(read_schemes)).get(Replicated(copies), ()), report)
     report.measure(_PROTECTION, [facts.protection])
     report.measure(_CROWDING, [facts])

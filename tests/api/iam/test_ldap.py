@@ -10,9 +10,10 @@ from api.access.policies.minio import from_minio
 from api.cli.main import main
 from api.iam.ldap import users
 from api.iam.ldap.directory import Directory, filled, unavailable
-from cluster.config import FILE_NAME, Config, dump, load
+from cluster.config import FILE_NAME, Config, S3Config, dump, invalid, load
 from cluster.ldap import LdapConfig
 from cluster.local.settings import change_settings, setting_keys, setting_value
+from cluster.oidc import OidcConfig
 from tests.api.operator.administrators import Person, policy, statement
 from tests.api.whole_cluster import make_config, refused, running_cluster
 from tests.folders import short_folder
@@ -43,6 +44,16 @@ LDAP = LdapConfig(
 def test_a_bad_section_is_refused(change):
     assert LDAP.invalid() is None
     assert "ldap" in replace(LDAP, **change).invalid()
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+def test_sign_in_without_verified_tls_gets_a_warning_in_each_dialect(tmp_path, like_minio):
+    config = replace(make_config(tmp_path, members=1, chunkds=1), ldap=LDAP, s3=S3Config(like_minio=like_minio))
+    assert config.sign_in_warning == ""
+    issuer = OidcConfig(issuer="https://a", audiences=("b",), policies=("c",), discovery_url="http://inner/keys")
+    for key, section in {"ldap": replace(LDAP, tls="unverified"), "oidc": (issuer,)}.items():
+        assert invalid(changed := replace(config, **{key: section})) is None
+        assert changed.sign_in_warning.startswith(key)
 
 
 def test_a_dn_matches_in_each_spelling_and_no_other_dn_does():

@@ -19,8 +19,9 @@ from chunkd.store.contents import replicas
 from chunkd.store.layout import Layout, flat, prepare, read_format
 from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark
 from cluster.config import FILE_NAME, load
-from cluster.host_files import APPLIED_VARIABLES_FILE, RETIRED_FILE
+from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE, RETIRED_FILE
 from cluster.local import create as creating
+from cluster.local.first_layout import began_as_server, note_first_layout
 from cluster.local.hosts import note_location
 from cluster.local.key_files import replace_root_secret
 from cluster.local.settings import change_settings
@@ -116,6 +117,15 @@ def test_the_layout_and_not_the_dialect_decides_a_rotation_and_a_recovery(tmp_pa
 def test_the_setup_of_an_earlier_release_has_only_the_dialect_to_show_a_server(tmp_path, like_minio):
     setup = unpack_setup(pack_setup(change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)))
     assert replace(setup, nodes=setup.nodes[:-1]).is_server == like_minio
+
+
+@pytest.mark.parametrize("like_minio", [False, True])
+def test_only_a_folder_of_an_earlier_release_takes_its_first_layout_from_the_dialect(tmp_path, like_minio):
+    config = change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)
+    config.host_file(FIRST_LAYOUT_FILE).unlink(missing_ok=True)
+    assert began_as_server(config) == like_minio
+    note_first_layout(config)
+    assert began_as_server(change_settings(config, {"s3.like_minio": not like_minio}, write=True)) == like_minio
 
 
 def move_into_a_pack(layout):

@@ -12,15 +12,19 @@ import pytest
 from api.admin.hosts.places import LostHost, MemberPlace
 from api.host.joining import invitation as module
 from api.host.joining import join as joining
+from api.host.joining.copies import gains_copies
 from api.host.joining.invitation import Invitation
 from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
 from api.host_sync.registration import own_gate
 from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
+from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
 from cluster.limits import HOST_DISKS_MAX, Limits
 from cluster.local import public
 from cluster.local.create import Shape, _plan
+from cluster.local.first_layout import note_first_layout
+from cluster.local.settings import change_settings
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import host_ports
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo
@@ -125,6 +129,19 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
         assert (folder / secret).stat().st_mode & 0o777 == 0o600
     issued = config.path("tls")
     assert {file.name for file in issued.iterdir()} == {"ca.key", "ca.pem", "api-2.pem", "chunk-2.pem", "steward-2.pem"}
+
+
+@pytest.mark.parametrize("is_server", [False, True])
+async def test_a_host_that_joins_a_server_also_raises_the_copies(config, tmp_path, monkeypatch, is_server):
+    note_first_layout(config)
+    if is_server:
+        config.host_file(APPLIED_VARIABLES_FILE).touch()
+    config = change_settings(config, {"copies": 1, "s3.like_minio": not is_server}, write=True)
+    async with host() as (state, request):
+        grant = await World(config, monkeypatch).invitation.respond(request)
+    (folder := tmp_path / "second").mkdir()
+    joining._write_files(folder, state, grant)
+    assert gains_copies(load(folder / FILE_NAME)) == is_server
 
 
 async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:

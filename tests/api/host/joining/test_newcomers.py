@@ -71,7 +71,7 @@ def arrive(nursery, peers, said):
     return joined
 
 
-async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_empty(peers, monkeypatch):
+async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_empty(peers, monkeypatch, capsys):
     created, said = [], []
     monkeypatch.setattr(
         newcomer, "create_cluster", lambda spec: created.append(spec.folder.name) or make_config(spec.folder)
@@ -83,6 +83,7 @@ async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_emp
         assert not created
         arrive(nursery, peers[2], [])
         assert await until(lambda: created) == [peers[0].own]
+        await until(lambda: "made cluster" in capsys.readouterr().out)
         nursery.cancel_scope.cancel()
 
 
