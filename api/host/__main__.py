@@ -1,13 +1,34 @@
 """`python -m api.host SPEC`: runs a host that another process has started, such as `trilith up --detach`."""
 
+import os
 import sys
 
 from api.host.run import run
-from api.host.spec import HostSpec
+from api.host.spec import APPLY_VARIABLE, HostSpec
 from api.terminal import reporting_errors
 from cluster.linux import report_refused_calls_as_missing
+
+
+def line_of_any_release(spec: HostSpec) -> list[str]:
+    """The command line of `trilith up` that runs the existing host again. Release 0.3 and earlier lack this module, so
+    the supervisor executes that line when another release is installed."""
+    values = {
+        "listen": spec.listen,
+        "port": spec.port,
+        "admin-listen": spec.admin_listen,
+        "admin-port": spec.admin_port,
+        "apis": spec.apis,
+        "apply": spec.apply_file,
+    }
+    options = [f"--{name}={value}" for name, value in values.items() if value is not None]
+    options += [f"--member-dir={folder}" for folder in spec.member_dir] + ["--insecure-listen"] * spec.insecure_listen
+    return [sys.executable, "-P", "-m", "api.cli.main", "up", *options, "--", str(spec.folder)]
+
 
 if __name__ == "__main__":
     report_refused_calls_as_missing()
     with reporting_errors():
-        run(HostSpec.decode(sys.argv[1]))
+        given = HostSpec.decode(sys.argv[1])
+        sys.orig_argv = line_of_any_release(given)
+        os.environ.pop(APPLY_VARIABLE, None)  # only the spec says what to apply, also after such an execution
+        run(given)

@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from copy import replace
 from pathlib import Path
 from typing import IO
 
@@ -16,7 +17,7 @@ from api.client.endpoint import local
 from api.client.http import Client, decode
 from api.host.folders.folder_set import HANG_S
 from api.host.foreground import READY_S
-from api.host.spec import HostSpec
+from api.host.spec import APPLY_VARIABLE, HostSpec
 from api.terminal import say
 from cluster.config import FILE_NAME, load
 from cluster.disk import free_bytes
@@ -44,6 +45,7 @@ def start_detached(spec: HostSpec) -> None:
     the host runs already, and Unavailable (NotReady) if the start takes longer than `READY_S`.
     """
     folder = spec.folder
+    spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
     if is_supervised(live_folder(folder)):  # refuse now, before the output file of a running supervisor is overwritten
         raise already_running(folder)
     with _output_file(folder) as sink:

@@ -12,14 +12,15 @@ from cluster.local.create import Shape
 from cluster.local.public import PublicAccess
 from cluster.ports import require_reachable_name
 
+APPLY_VARIABLE = "TRILITH_APPLY"
+"""Names the `apply_file` of a start that is given none."""
+
 
 class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The folders and options of one start. With None, a host keeps its stored value, and a new one gets the default.
 
     In the layout `up`, the host has one folder, and `cluster.toml` says where its disks are. In the layout `server`,
     each of the folders is a disk, and has a copy of the configuration and the keys.
-
-    A supervisor passes its spec to the next release when it executes that release, so the fields keep their names.
     """
 
     folders: tuple[Path, ...]

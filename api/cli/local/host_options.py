@@ -11,7 +11,7 @@ from api.cli.grammar import Renamed
 from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
 from api.host.first_start import ROOT_VARIABLES, means_address
-from api.host.spec import HostSpec
+from api.host.spec import APPLY_VARIABLE, HostSpec
 from api.terminal import say
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local.create import Shape
@@ -88,9 +88,9 @@ address_option = click.option("--address", help="Where other hosts reach this on
 apply_option = click.option(
     "--apply",
     "apply_file",
-    envvar="TRILITH_APPLY",
+    envvar=APPLY_VARIABLE,
     type=click.Path(exists=True, dir_okay=False),
-    help="At each start, apply this file of `trilith apply` (or TRILITH_APPLY).",
+    help=f"At each start, apply this file of `trilith apply` (or {APPLY_VARIABLE}).",
 )
 
 copies_option = click.option(
