@@ -9,7 +9,8 @@ Every error has a `code` (one CamelCase word, stable, for clients to match), a m
 and what is allowed, and, if a limit was the reason, that limit.
 """
 
-from contextlib import AbstractContextManager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, ClassVar, Literal
 
 import msgspec
@@ -99,11 +100,42 @@ _KINDS: dict[Kind, type[TrilithError]] = {kind.kind: kind for kind in (Refused, 
 class suppress_refused(AbstractContextManager[None, bool]):  # noqa: N801 - named like `contextlib.suppress`
     """Ends its block without an error at a refusal with one of these codes."""
 
+    _kind: ClassVar[type[TrilithError]] = Refused
+
     def __init__(self, *codes: str) -> None:
         self._codes = codes
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
-        return isinstance(error, Refused) and error.code in self._codes
+        return isinstance(error, self._kind) and error.code in self._codes
+
+
+class suppress_unavailable(suppress_refused):  # noqa: N801
+    """Ends its block without an error at an Unavailable with one of these codes."""
+
+    _kind = Unavailable
+
+
+@contextmanager
+def refused_as(code: str, new_code: str, message: str = "") -> Iterator[None]:
+    """Replace a refusal with `code` by one with `new_code`, which has no details. Its message stays unless one is
+    given."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != code:
+            raise
+        raise Refused(new_code, message or error.message) from error
+
+
+@contextmanager
+def with_advice(code: str, advice: str) -> Iterator[None]:
+    """Append advice to the message of a refusal with `code`."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != code:
+            raise
+        raise Refused(code, f"{error.message}; {advice}", detail=error.detail) from None
 
 
 def from_wire(wire: WireError) -> TrilithError:

@@ -15,7 +15,7 @@ from api.host_sync.items import ADDRESS, SETTING, read_item
 from api.host_sync.registration import change_registry, read_sync_state
 from api.host_sync.sharing import apply_shared, opened, own_recipient, share
 from cluster.config import Config
-from cluster.errors import Refused
+from cluster.errors import suppress_refused
 from cluster.host_files import CERTIFICATE
 from cluster.local import public
 from cluster.local.address import changed_url, place_of
@@ -45,11 +45,8 @@ async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) 
     """Store the addresses of the disks, and rename their zone. Raises TrilithError."""
     calls = MetaCalls(meta, config.timings)
     for zone in _zones_of_host(disks_in_use((await calls.read(GetSpace())).space), change):
-        try:
+        with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):  # the zone works under its old name too
             await calls.commit(RenameZone(zone, change.address))
-        except Refused as error:  # the zone works under its old name too
-            if error.code not in ("LevelTooLow", "ZoneExists", "InvalidDisk"):
-                raise
     places = {node.name: place_of(config, node) for node in config.chunkd if node.name in change.nodes}
     for disk in disks_in_use((await calls.read(GetSpace())).space):
         if places.get(disk.node, disk.address) != disk.address:

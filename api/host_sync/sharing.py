@@ -25,7 +25,7 @@ from api.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
 from api.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
-from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import AUTHORITY, CLUSTER_KEY
 from cluster.linux import fcntl
 from cluster.local import public
@@ -100,12 +100,8 @@ async def share(
                 raise Unavailable("ChangedElsewhere", f"another host has just changed the {name}; run this again")
         versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
         files = seal({**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients])
-        try:
+        with suppress_refused("TrustChanged"):
             await MetaCalls(meta, config.timings).commit(SetSharedFiles(files))
-        except Refused as error:
-            if error.code != "TrustChanged":
-                raise
-        else:
             return files
     raise Unavailable("ChangedElsewhere", "other hosts keep changing the shared keys and settings; run this again")
 

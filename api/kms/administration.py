@@ -23,7 +23,7 @@ from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBod
 from api.kms.service import KeyService
 from api.kms.vault_notes import add_samples, notes_of
 from cluster.config import KEY_NAME
-from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
+from cluster.errors import Corrupt, Refused, Unavailable, refused_as, suppress_refused
 from cluster.ports import is_loopback
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
@@ -197,12 +197,8 @@ class KeyAdministration:
         return tuple([name if name == EVERYBODY else await self._id_of(name, call) for name in dict.fromkeys(names)])
 
     async def _id_of(self, name: str, call: Call) -> str:
-        try:
+        with refused_as("NoSuchEntity", "NoSuchUser", f"there is no user {name[:200]!r}"):
             user = (await call.read(self._meta, GetEntity(Entity("user", "", name)))).user
-        except Refused as error:
-            if error.code != "NoSuchEntity":
-                raise
-            raise Refused("NoSuchUser", f"there is no user {name[:200]!r}") from None
         assert user is not None, "the query has named a user"
         return user.canonical_id
 

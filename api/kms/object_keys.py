@@ -18,7 +18,7 @@ from api.http.records import record
 from api.kms.names import key_name
 from api.kms.rights import Use
 from api.kms.service import KeyService
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, refused_as
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Inline, Upload, Version
@@ -130,12 +130,8 @@ class ObjectKeys:
         mode = asked.mode or ("kms" if asked.context else None)
         if mode is not None and (encryption is None or encryption.mode != mode):
             raise Refused("InvalidRequest", _NOT_APPLICABLE)
-        try:
+        with refused_as("WrongCustomerKey", "InvalidRequest", _OTHER_KEY):
             return await self._open(encryption, (bucket, upload.key), asked.customer_key, call, _UPLOAD_NEEDS_KEY)
-        except Refused as error:
-            if error.code != "WrongCustomerKey":
-                raise
-            raise Refused("InvalidRequest", _OTHER_KEY) from None
 
     async def open_draft(self, encryption: Encryption, name: Name, call: Call) -> ObjectKey:
         """The key under which the steward has begun to encrypt an existing version."""

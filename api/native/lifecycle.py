@@ -16,7 +16,7 @@ from api.operations.lifecycle.json_form import parse_json
 from api.operations.lifecycle.scan import Due
 from api.operations.lifecycles import Lifecycles
 from api.operations.values import upload_id
-from cluster.errors import Refused
+from cluster.errors import Refused, refused_as
 from metaraft.protocol.commands.lifecycle import Action
 from metaraft.protocol.envelope import ObjectName
 
@@ -101,12 +101,8 @@ class LifecycleHandlers:
     async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
         condition = request.headers.get("if-match")
         replaces = None if condition is None else _number("If-Match", condition.strip('"'), digits_max=18)
-        try:
+        with refused_as("RulesChanged", "PreconditionFailed"):
             await self._lifecycles.put(request.bucket, new, request.call, replaces)
-        except Refused as error:
-            if error.code != "RulesChanged":
-                raise
-            raise Refused("PreconditionFailed", error.message) from None
         return Response(204)
 
     @described("plan_lifecycle", body=Configuration, returns=PlanPage)

@@ -13,7 +13,7 @@ from api.openapi.operations import described
 from api.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
 from api.operations.replication.states import LinkState
 from api.operations.replications import Replications
-from cluster.errors import Refused
+from cluster.errors import Refused, refused_as
 from cluster.limits import KIB
 from cluster.text import decode_json
 from metaraft.protocol.commands.replication import VerifyLinks
@@ -143,12 +143,8 @@ class ReplicationHandlers:
 
     async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
         condition = request.headers.get("if-match")
-        try:
+        with refused_as("RulesChanged", "PreconditionFailed"):
             warnings = await self.replications.put(
                 request.bucket, new, request.call, condition and condition.strip('"')
             )
-        except Refused as error:
-            if error.code != "RulesChanged":
-                raise
-            raise Refused("PreconditionFailed", error.message) from None
         return Response(204, tuple((WARNING, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings))

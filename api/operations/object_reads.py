@@ -24,7 +24,7 @@ from api.http.version_ids import id_of
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
 from api.operations.values import ObjectToCopy, Unlocked
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, refused_as
 from cluster.limits import LIST_LIMIT_MAX
 from cluster.machine import whole_cores
 from metaraft.protocol.classes import class_name
@@ -201,12 +201,10 @@ class Reads:
         Raises Refused: what `find` does, PreconditionFailed, InvalidObjectState, InvalidRequest for a delete marker
         that was named.
         """
-        try:
+        with refused_as(
+            "MethodNotAllowed", "InvalidRequest", "the source of a copy is a delete marker; it has no bytes"
+        ):
             found = await self.find(source.bucket, source.key, call, with_holders=with_holders, version=source.version)
-        except Refused as error:
-            if error.code != "MethodNotAllowed":
-                raise
-            raise Refused("InvalidRequest", "the source of a copy is a delete marker; it has no bytes") from error
         verdict = decide_read(condition, found.version.etag, found.version.created_ms)
         if verdict != "go":
             raise precondition_failed(source.key, decided_by(condition, verdict), of_source=True)

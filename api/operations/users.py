@@ -24,7 +24,7 @@ from api.access.principal import Context
 from api.access.rights import POLICY_NAME, Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
-from cluster.errors import Refused
+from cluster.errors import Refused, refused_as
 from cluster.identity import ACCESS_KEY, Credentials, invalid_key, random_credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -183,13 +183,9 @@ class Users:
                 )
             after = page.next_after if page.more else None
         command = JoinAccount(user.name, account, secrets.token_hex(32))
-        try:
+        message = f"{user.name!r} has an account of its own, which it can leave from feature level 3 on"
+        with refused_as("LevelTooLow", "InvalidArgument", f"{message}; add another user, with rights or --no-rights"):
             await commit(self._meta, command, call)
-        except Refused as error:
-            if error.code != "LevelTooLow":
-                raise
-            message = f"{user.name!r} has an account of its own, which it can leave from feature level 3 on"
-            raise Refused("InvalidArgument", f"{message}; add another user, with rights or --no-rights") from error
         self._keyring.forget()
 
     async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:

@@ -27,7 +27,7 @@ from api.replication.target import Remote
 from api.s3.formats.headers import REDIRECT
 from api.s3.formats.locks import HOLD
 from api.s3.protocol import xml
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
@@ -203,12 +203,8 @@ async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> R
     """How the target refuses a PUT of `BYTE` with these headers and a wrong MD5. None if it does not verify MD5s, so
     that such a request would create an object."""
     async with trial_upload(remote, key, {}) as upload:
-        try:
+        with suppress_refused(*_BAD_DIGEST):
             await _put_byte(remote, upload, _WRONG_MD5)
-        except Refused as error:
-            if error.code not in _BAD_DIGEST:
-                raise
-        else:
             return None
     try:
         stored = await remote.run(lambda client: _put(client, upload.path, {}, headers | _WRONG_MD5))

@@ -43,7 +43,7 @@ from api.s3.formats.headers import REDIRECT
 from api.s3.formats.originals import ORIGINAL, original_header
 from api.s3.formats.replication import REPLICA, origin_text
 from api.s3.protocol.checksums import elements_of, headers_of
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.locks import Lock
@@ -104,13 +104,10 @@ class Writer:
         send = self._upload if pieces[0].number else self._put_whole
         own_class = dict(class_headers(version)).get(_CLASS)
         if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
-            try:
+            with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_CLASS: own_class}, guard)
-            except Refused as error:
-                if error.code != "InvalidStorageClass":
-                    raise
-                if not remote.is_trilith:  # a Trilith can get further classes, and refuses before the content
-                    remote.lacks.add((_CLASS, own_class))
+            if not remote.is_trilith:  # a Trilith can get further classes, and refuses before the content
+                remote.lacks.add((_CLASS, own_class))
         return await send(pieces, headers, guard)
 
     async def abort(self) -> None:

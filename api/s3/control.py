@@ -29,7 +29,7 @@ from api.s3.protocol.operation import Operation
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import no_content, xml_response
 from api.s3.protocol.unsupported_headers import not_implemented
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused, TrilithError, refused_as
 
 _ACCOUNT = "x-amz-account-id"
 _PATH = b"/v20180820/"
@@ -103,13 +103,9 @@ class ControlApi:
             return check_tags({**kept, **added}, BUCKET_TAGS_MAX) or None
 
         await self._authorize(request, added, removed)
-        try:
+        # After this code Terraform uses PutBucketTagging, as in the regions of AWS that lack these calls.
+        with refused_as("LevelTooLow", "MethodNotAllowed"):
             await TAGS.update(self.buckets, request.bucket, changed, request.call, (dict(added), removed))
-        except Refused as error:
-            if error.code != "LevelTooLow":
-                raise
-            # After this code Terraform uses PutBucketTagging, as in the regions of AWS that lack these calls.
-            raise Refused("MethodNotAllowed", error.message) from error
         return no_content()
 
 

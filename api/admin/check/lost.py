@@ -22,7 +22,7 @@ from api.admin.check.replicas import ReplicaCheck
 from api.admin.check.trace import trace
 from api.data.chunk_rows import Place
 from api.workers.throttle import throttled
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.bucket_snapshots import EraseKey
 from metaraft.protocol.commands.chunks import Dereference
@@ -94,7 +94,7 @@ async def apply_deletion(
 async def _delete(meta: MetaCalls, reference: Reference) -> bool:
     """Delete one version or upload. Returns False if it is gone or was replaced."""
     bucket, key = reference.bucket, reference.key
-    try:
+    with suppress_refused(*_GONE):
         if reference.upload_id:
             await meta.commit(AbortUpload(bucket, key, reference.upload_id))
             return True
@@ -111,11 +111,8 @@ async def _delete(meta: MetaCalls, reference: Reference) -> bool:
         done = await meta.client.commit(command, deadline=meta.deadline(), buckets={bucket: found.bucket.bucket_id})
         if found.bucket.snapshot or found.bucket.history_ms:
             await _erase(meta, reference)
-    except Refused as error:
-        if error.code in _GONE:
-            return False
-        raise
-    return done.existed
+        return done.existed
+    return False
 
 
 async def _erase(meta: MetaCalls, reference: Reference) -> bool:

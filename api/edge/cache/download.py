@@ -26,7 +26,7 @@ from api.http.ranges import Span
 from api.origin.protocol import GetReferences, References, decode, encode
 from chunkd.protocol.chunk_format import block_count
 from chunkd.protocol.fingerprints import Fingerprints
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, suppress_unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.log import get_logger
 from metaraft.protocol.compression import Frames
@@ -134,12 +134,9 @@ class Download:
 
     async def _read_with_ticket(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
-            try:
-                with suppress(Refused):  # the ticket has expired
-                    return await self._read()
-            except Unavailable as error:
-                if error.code != "ObjectGone":  # else a rewrite may have given the version other chunks
-                    raise
+            # A refusal means that the ticket has expired. ObjectGone may mean that a rewrite has changed the chunks.
+            with suppress_unavailable("ObjectGone"), suppress(Refused):
+                return await self._read()
         try:
             call = encode(GetReferences(self._references.ticket, self._at))
             self._use(decode(await self._sources.upstream.call("references", call), References))

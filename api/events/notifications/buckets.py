@@ -11,7 +11,7 @@ from api.events.notifications.rules import Rule, check_rules, invalid, rules_of,
 from api.events.registry import read_targets
 from api.events.targets import is_open_to
 from api.operations.commits import commit, read
-from cluster.errors import Refused, TrilithError
+from cluster.errors import TrilithError, suppress_refused
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -64,12 +64,8 @@ class Notifications:
             check_rules(rules)
             targets = await self._usable(found, rules, before, call)
             command = SetSubscriptions(bucket, subscribers_of(rules, targets), stored)
-            try:
+            with suppress_refused("RulesChanged"):
                 await commit(self._meta, command, call)
-            except Refused as error:
-                if error.code != "RulesChanged":
-                    raise
-            else:
                 return rules
 
     async def _by_kind(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:

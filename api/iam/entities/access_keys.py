@@ -75,13 +75,10 @@ async def _rights_of_external(request: IamRequest, stand_in: Entity) -> Sequence
 async def _exists(request: IamRequest, access_key: str) -> bool:
     """Whether anybody has the access key. If nobody has it, the command finds that out, unless it is a retry of the one
     that has deleted it."""
-    try:
+    with suppress_refused("NoSuchAccessKey"):
         await request.peek(GetIdentity(access_key))
-    except Refused as error:
-        if error.code == "NoSuchAccessKey":
-            return False
-        raise
-    return True
+        return True
+    return False
 
 
 async def create_access_key(request: IamRequest) -> str:

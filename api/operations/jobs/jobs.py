@@ -17,7 +17,7 @@ from api.operations.jobs.batches import Batch, Batches
 from api.operations.listings import listing_until
 from api.operations.names import check_bucket
 from api.operations.permissions.bucket_access import BucketAccess
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import Refused, suppress_refused, suppress_unavailable
 from metaraft.protocol.bucket_snapshots import parse_alias
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -78,11 +78,8 @@ class Jobs:
             if batch.until is not None:
                 break
             command = RenamePrefix(scope, starter, batch.steps, call.owner_in(scope.to_bucket))
-            try:
+            with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, call, key)).job
-            except Unavailable as error:
-                if error.code != "SourceChanged":
-                    raise
         await self._require_start(scope, acting)
         if scope.kind != "rename":
             await self._require_keys(scope, call)
@@ -95,11 +92,8 @@ class Jobs:
         """The result of an earlier attempt of this request, which may be why its keys cannot move now."""
         if key is not None:
             command = RenamePrefix(scope, starter_of(self._keyring, acting), ())
-            try:
+            with suppress_unavailable("SourceChanged"):  # a command without steps gets that if the key has no result
                 return (await commit(self._meta, command, acting.call, key)).job
-            except Unavailable as error:
-                if error.code != "SourceChanged":  # which a command without steps gets if the key has no result
-                    raise
         if not batch.skipped:
             raise _no_keys(scope)
         first = batch.skipped[0]

@@ -8,7 +8,7 @@ from typing import Any
 
 from api.http.timestamps import iso_time
 from api.operations.lifecycle.configuration import Configuration, parse
-from cluster.errors import Refused
+from cluster.errors import Refused, refused_as
 from cluster.text import decode_text, unique_fields
 
 _WRAPPERS = ("LifecycleConfiguration", "config")
@@ -44,12 +44,8 @@ def parse_json(raw: bytes) -> Configuration:
     document = {name: value for name, value in found.items() if name not in _IGNORED}
     if isinstance(document.get("Rules"), list):
         document["Rules"] = [_completed(rule) if isinstance(rule, dict) else rule for rule in document["Rules"]]
-    try:
+    with refused_as("MalformedXML", "MalformedJSON"):
         return parse(document)
-    except Refused as error:
-        if error.code != "MalformedXML":
-            raise
-        raise Refused("MalformedJSON", error.message) from None
 
 
 def _without_empty(value: Any) -> Any:

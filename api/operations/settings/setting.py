@@ -9,7 +9,7 @@ import msgspec
 
 from api.access.call import Call
 from api.operations.buckets import Buckets
-from cluster.errors import UNDECODABLE, Corrupt, Unavailable
+from cluster.errors import UNDECODABLE, Corrupt, suppress_unavailable
 
 
 class Setting[T]:
@@ -35,11 +35,8 @@ class Setting[T]:
         while True:  # ends at the deadline of the call
             before = (await buckets.setting(bucket, self._name, call)).value
             after = _encoded(changed(self._decoded(bucket, before)))
-            try:
+            with suppress_unavailable("SettingChanged"):
                 return await buckets.replace_setting(bucket, self._name, before, after, call, change)
-            except Unavailable as error:
-                if error.code != "SettingChanged":
-                    raise
 
     def _decoded(self, bucket: str, stored: bytes | None) -> T | None:
         try:

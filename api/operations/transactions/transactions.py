@@ -21,7 +21,7 @@ from api.operations.transactions.plan import Plan
 from api.operations.transactions.rights import Rights
 from api.operations.transactions.sources import Sources
 from api.operations.transactions.steps import Step, numbered, operation_of
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_unavailable
 from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import Transacted
 
@@ -155,14 +155,11 @@ class _Run:
         if self.key is None:
             return None
         deadline = self.operations.commits.renewed(call).deadline
-        try:
+        with suppress_unavailable("NotApplied"):
             return await self.operations.meta.commit(
                 Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id
             )
-        except Unavailable as error:
-            if error.code != "NotApplied":
-                raise
-            return None
+        return None
 
 
 def _require_same(request: str, first: str) -> None:

@@ -9,7 +9,7 @@ from api.s3.formats.replication import ROOT, parse_configuration, write_configur
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
-from cluster.errors import Refused
+from cluster.errors import Refused, refused_as
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +35,8 @@ class ReplicationHandlers:
 
     async def _put(self, request: S3Request) -> Response:
         new = parse_configuration(await read_document(request, ROOT, most=DOCUMENT_BYTES_MAX))
-        try:
+        with refused_as("NoSuchTarget", "InvalidRequest"):
             await self.replications.put(request.bucket, new, request.call)
-        except Refused as error:
-            if error.code != "NoSuchTarget":
-                raise
-            raise Refused("InvalidRequest", error.message) from None
         return empty_response()
 
     async def _delete(self, request: S3Request) -> Response:
