@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
@@ -183,34 +183,44 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
     return decorate
 
 
-def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of every command that uses the operator port of a running cluster."""
-    return _reaches("either port", function)
+class NamedCluster(NamedTuple):
+    """The running cluster that --dir and --endpoint name. The end of the command closes its clients."""
+
+    directory: str | None
+    endpoint: str | None
+
+    def client(self) -> Client:
+        """A client of the object port. Raises Refused if the options lead to no cluster or to no keys."""
+        return click.get_current_context().with_resource(Client(find(*self)))
+
+    def operator(self) -> Client:
+        """A client of the operator port. Raises Refused if the options lead to no cluster or to no keys."""
+        return click.get_current_context().with_resource(Client(find_operator(*self)))
 
 
-def operator_client(directory: str | None, endpoint: str | None) -> Client:
-    """A client of the operator port that these options name."""
-    return Client(find_operator(directory, endpoint))
-
-
-def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Options of every command that uses the object port of a running cluster."""
-    return _reaches("the object port", function)
-
-
-def _reaches[**P, R](port: str, function: Callable[P, R]) -> Callable[P, R]:
+def reaches_cluster[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:
+    """The options --dir, --endpoint and --json of a command that uses a port of a running cluster."""
     return dir_option("a local cluster")(endpoint_option(port)(json_option(function)))
+
+
+def uses_object_port(function: Callable[..., None], port: str = "the object port") -> Callable[..., None]:
+    """The options of `reaches_cluster`. The command gets --dir and --endpoint as a `NamedCluster`, in `cluster`."""
+
+    @functools.wraps(function)
+    def run(*arguments: Any, directory: str | None, endpoint: str | None, **others: Any) -> None:
+        function(*arguments, cluster=NamedCluster(directory, endpoint), **others)
+
+    return reaches_cluster(run, port)
+
+
+uses_operator_port = functools.partial(uses_object_port, port="either port")
+"""The same options for a command that uses the operator port."""
 
 
 def endpoint_option[F: Callable[..., Any]](port: str = "either port") -> Callable[[F], F]:
     """The option --endpoint."""
     text = f"URL of {port}, or several with commas; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
     return click.option("--endpoint", help=text)
-
-
-def client_of(directory: str | None, endpoint: str | None) -> Client:
-    """A client of the cluster that these options name."""
-    return Client(find(directory, endpoint))
 
 
 def read_document(file: str, what: str) -> bytes:

@@ -5,7 +5,7 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from api.cli.options import client_of, reaches_cluster
+from api.cli.options import NamedCluster, uses_object_port
 from api.cli.output import print_json
 from api.client.http import decode
 from api.client.progress import shown
@@ -15,8 +15,8 @@ from cluster.text import plural
 
 @click.command()
 @click.argument("file", type=click.File("rb"))
-@reaches_cluster
-def transact(file: BinaryIO, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def transact(file: BinaryIO, cluster: NamedCluster, as_json: bool) -> None:
     """Change several objects together or not at all.
 
     FILE has up to 100 operations in JSON; `-` is standard input. The operations are put, copy, rename, delete, tag and
@@ -28,8 +28,7 @@ def transact(file: BinaryIO, directory: str | None, endpoint: str | None, as_jso
       {"op": "delete", "bucket": "site", "key": "v1", "if_match": "*"}
     ]}
     """
-    with client_of(directory, endpoint) as client:
-        done = decode(client.send_json("POST", PATH, file.read()), TransactionDone)
+    done = decode(cluster.client().send_json("POST", PATH, file.read()), TransactionDone)
     if as_json:
         print_json(msgspec.to_builtins(done))
         return

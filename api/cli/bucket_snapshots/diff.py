@@ -5,7 +5,7 @@ from collections import Counter
 import click
 
 from api.cli.bucket_snapshots.points import resolve
-from api.cli.options import BUCKET, PREFIX, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, PREFIX, TEXT, NamedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
 from api.client.listings import LIST_PAGE, pages
@@ -19,10 +19,8 @@ from api.native.bucket_snapshots_schema import DifferencePage
 @click.argument("old", metavar="FROM", type=TEXT)
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
 @click.option("--prefix", type=PREFIX, default="", help="Only keys that begin with this.")
-@reaches_cluster
-def diff(
-    name: str, old: str, new: str | None, prefix: str, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def diff(name: str, old: str, new: str | None, prefix: str, cluster: NamedCluster, as_json: bool) -> None:
     """List the keys of bucket NAME that were added, changed or deleted between FROM and TO.
 
     Each is the label of a snapshot, or a time in the bucket's history. TO is the present by default.
@@ -33,7 +31,7 @@ def diff(
     trilith bucket diff photos "2h ago"
     """
     counts: Counter[str] = Counter()
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         start, end = resolve(client, name, old), None if new is None else resolve(client, name, new)
         query = {"from": start, "to": end or "", "prefix": prefix, "limit": str(LIST_PAGE)}
         found = pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)

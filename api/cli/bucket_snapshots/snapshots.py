@@ -5,7 +5,7 @@ import msgspec
 
 from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
-from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster, yes_option
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, say, table
 from api.cli.shell.names import complete_bucket
 from api.client.http import decode
@@ -22,8 +22,8 @@ _name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @_name
 @click.argument("label", type=TEXT)
 @click.option("--remove", is_flag=True, help="Remove the snapshot, and free what only it keeps.")
-@reaches_cluster
-def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Take the snapshot LABEL of bucket NAME.
 
     It is taken at once, and needs space only for what is replaced or deleted later. Any S3 client reads it as a bucket
@@ -36,7 +36,7 @@ def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoin
     trilith bucket snapshot photos monday --remove
     """
     path = f"{bucket_path(name)}/snapshots"
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if remove:
             remove_snapshot(client, name, label)
             removed = f"removed the snapshot {shown(label)} of {shown(name)}"
@@ -57,14 +57,13 @@ def snapshot(name: str, label: str, remove: bool, directory: str | None, endpoin
 
 @click.command(short_help="List the snapshots of a bucket, with the space that each holds.")
 @_name
-@reaches_cluster
-def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def snapshots(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """List the snapshots of bucket NAME, the oldest first, and show its schedules and its history.
 
     A snapshot holds the replaced and deleted objects that no other snapshot has.
     """
-    with client_of(directory, endpoint) as client:
-        past = snapshots_and_history(client, name)
+    past = snapshots_and_history(cluster.client(), name)
     if as_json:
         print_json({"bucket": name, **msgspec.to_builtins(past)})
         return
@@ -81,8 +80,8 @@ def snapshots(name: str, directory: str | None, endpoint: str | None, as_json: b
 @click.command(short_help="Print the name under which S3 clients read a snapshot or a time.")
 @_name
 @click.argument("point", metavar="LABEL|TIME", type=TEXT)
-@reaches_cluster
-def alias(name: str, point: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def alias(name: str, point: str, cluster: NamedCluster, as_json: bool) -> None:
     """Print the alias of bucket NAME at a snapshot, or at a time in its history.
 
     The alias is the name of a read-only bucket.
@@ -90,7 +89,7 @@ def alias(name: str, point: str, directory: str | None, endpoint: str | None, as
     \b
     trilith ls "$(trilith bucket alias photos '2h ago')"
     """
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         query = {"at": resolve(client, name, point)}
         found = decode(client.call("GET", f"{bucket_path(name)}/alias", query=query), Alias)
     print_json({"bucket": name, **msgspec.to_builtins(found)}) if as_json else click.echo(shown(found.alias))
@@ -100,8 +99,8 @@ def alias(name: str, point: str, directory: str | None, endpoint: str | None, as
 @_name
 @click.argument("key", type=TEXT)
 @yes_option
-@reaches_cluster
-def erase(name: str, key: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Erase KEY from all snapshots of bucket NAME and from its history, for good.
 
     Delete the object and its versions first, with `trilith rm`.
@@ -110,7 +109,7 @@ def erase(name: str, key: str, yes: bool, directory: str | None, endpoint: str |
         say(f"This erases {shown(key)} from all snapshots and the history of {shown(name)}. It cannot be undone.")
         confirm()
     versions, more = 0, True
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         while more:
             done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
             versions, more = versions + done.versions, done.more

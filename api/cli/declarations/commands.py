@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from api.cli.options import config_of, plan_option, reaches_operator
+from api.cli.options import NamedCluster, config_of, plan_option, uses_operator_port
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_file
 from api.client.http import decode
@@ -18,8 +18,8 @@ from api.declarations.schema import Exported
 @click.command()
 @click.argument("file", shell_complete=complete_file)
 @plan_option
-@reaches_operator
-def apply(file: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Set up buckets, users, keys and targets from a TOML file.
 
     The whole file is checked before anything is changed. What it does not name stays as it is, so the command deletes
@@ -34,7 +34,7 @@ def apply(file: str, plan: bool, directory: str | None, endpoint: str | None, as
     user = "app"
     secret = { env = "APP_SECRET" }
     """
-    apply_file(file, lambda: find_operator(directory, endpoint), plan=plan, as_json=as_json)
+    apply_file(file, lambda: find_operator(*cluster), plan=plan, as_json=as_json)
 
 
 @click.command()
@@ -45,8 +45,8 @@ def apply(file: str, plan: bool, directory: str | None, endpoint: str | None, as
     metavar="FOLDER",
     help="Write the secrets to files in this folder. Works only on a host of the cluster.",
 )
-@reaches_operator
-def export(folder: Path | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
     """Print the buckets, users, keys and targets as a file for `trilith apply`.
 
     The file has no secret and no object. It needs the root key.
@@ -56,12 +56,12 @@ def export(folder: Path | None, directory: str | None, endpoint: str | None, as_
     trilith export --secrets secrets > site.toml  for another cluster
     """
     if folder is None:
-        with patient_client(find_operator(directory, endpoint)) as client:
+        with patient_client(find_operator(*cluster)) as client:
             found = decode(client.call("GET", "/declaration"), Exported)
-    elif endpoint is not None:
+    elif cluster.endpoint is not None:
         raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
     else:
-        found = _export_with_secrets(directory)
+        found = _export_with_secrets(cluster.directory)
         found.declaration = with_secrets_in(folder, found.declaration)
     print_json(found) if as_json else click.echo(toml_of(found.declaration), nl=False)
     for warning in found.warnings:

@@ -9,7 +9,7 @@ from api.admin.disks.change import find_disk
 from api.admin.session import administer
 from api.cli.class_table import class_table
 from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option, operator_client, reaches_operator
+from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
 from api.cli.output import print_json
 from api.client.http import decode
 from api.operator.schema import StatusFacts
@@ -81,11 +81,10 @@ def remove(name: str, directory: str | None) -> None:
 
 
 @main.command("list")
-@reaches_operator
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the storage classes with their disks and space."""
-    with operator_client(directory, endpoint) as client:
-        classes = decode(client.call("GET", "/status"), StatusFacts).classes
+    classes = decode(cluster.operator().call("GET", "/status"), StatusFacts).classes
     if not classes:
         raise Unavailable("NoQuorum", "the cluster reports no classes: it has no quorum, or runs an older release")
     if as_json:

@@ -5,7 +5,7 @@ import click
 from api.admin.disks.listing import list_disks
 from api.admin.schema import DiskList, ListedDisk
 from api.admin.session import operate
-from api.cli.options import config_of, reaches_operator
+from api.cli.options import NamedCluster, config_of, uses_operator_port
 from api.cli.output import describe_space, print_json, table
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
@@ -13,14 +13,14 @@ from cluster.text import human_bytes, human_seconds, plural
 
 
 @click.command("list")
-@reaches_operator
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the disks of all hosts, with their space, state, drive and folder."""
-    if remote := find_remote_operator(directory, endpoint):
+    if remote := find_remote_operator(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/disks"), DiskList)
     else:
-        found = operate(config_of(directory), list_disks)
+        found = operate(config_of(cluster.directory), list_disks)
     if as_json:
         print_json(found.disks)
         return

@@ -7,7 +7,7 @@ from dataclasses import replace
 import click
 
 from api.cli.objects.caching import set_caching
-from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
 from api.cli.output import Skipped, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
@@ -24,15 +24,14 @@ _LINK_S = 900
 
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@reaches_cluster
-def purge(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     """Make all edges drop the responses that they keep of BUCKET.
 
     A change of an object or of the bucket's settings does that by itself. Cached bytes stay, because an edge serves
     them only if the origin names them.
     """
-    with client_of(directory, endpoint) as client:
-        kept = set_caching(client, bucket).edge_responses
+    kept = set_caching(cluster.client(), bucket).edge_responses
     if as_json:
         print_json({"bucket": bucket, "purged": kept})
     else:
@@ -42,14 +41,14 @@ def purge(bucket: str, directory: str | None, endpoint: str | None, as_json: boo
 @click.command()
 @click.argument("url", type=TEXT)
 @click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
-@reaches_cluster
-def warm(url: str, name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def warm(url: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Have the edge at URL fetch objects before its clients ask for them.
 
     The bytes travel only from the origin to the edge, and the edge does not get your secret key. AWS_CA_BUNDLE names
     the authority of the edge's certificate.
     """
-    where, access, skipped = names.parse(name), find(directory, endpoint), Skipped()
+    where, access, skipped = names.parse(name), find(*cluster), Skipped()
     authority = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
     at_edge = replace(
         access,

@@ -4,7 +4,7 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from api.cli.options import TEXT, operator_client, reaches_operator
+from api.cli.options import TEXT, NamedCluster, uses_operator_port
 from api.cli.output import print_json, say, table
 from api.client.http import decode
 from api.client.progress import shown
@@ -24,14 +24,13 @@ _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE"
     multiple=True,
     help="Where the edge reaches the object port; repeatable (default: each host, or a public URL with a name).",
 )
-@reaches_operator
-def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def add(name: str, origins: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
     """Register an edge, and print its token.
 
     The token has the addresses of the cluster, and is shown only once. Give it to `trilith edge run` on the other host.
     """
-    with operator_client(directory, endpoint) as client:
-        added = decode(client.send_json("POST", "/edges", NewEdge(name, origins)), EdgeAdded)
+    added = decode(cluster.operator().send_json("POST", "/edges", NewEdge(name, origins)), EdgeAdded)
     if as_json:
         print_json(added)
         return
@@ -43,11 +42,10 @@ def add(name: str, origins: tuple[str, ...], directory: str | None, endpoint: st
 
 
 @click.command("list")
-@reaches_operator
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the edges, with their hit rates."""
-    with operator_client(directory, endpoint) as client:
-        found = decode(client.call("GET", "/edges"), EdgeList)
+    found = decode(cluster.operator().call("GET", "/edges"), EdgeList)
     if as_json:
         print_json(found)
     elif not found.edges:
@@ -59,11 +57,10 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 
 @click.command()
 @click.argument("name", type=TEXT)
-@reaches_operator
-def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Withdraw the token of an edge, at once."""
-    with operator_client(directory, endpoint) as client:
-        client.call("DELETE", f"/edges/{quote(name, safe='')}").body()
+    cluster.operator().call("DELETE", f"/edges/{quote(name, safe='')}").body()
     print_json({"removed": name}) if as_json else say(shown(f"removed the edge {name}"))
 
 

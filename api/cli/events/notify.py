@@ -18,7 +18,7 @@ from api.cli.events.targets import (
     try_target,
 )
 from api.cli.grammar import Verbs, variant
-from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator, warn
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_operator_port, warn
 from api.cli.output import print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -44,7 +44,7 @@ _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
 @click.option("--suffix", type=TEXT, default="", help="Only keys that end with this.")
 @click.option("--remove", type=TEXT, metavar="ID", help="Remove this rule instead.")
 @takes_credentials
-@reaches_operator
+@uses_operator_port
 def notify(
     bucket: str,
     place: str | None,
@@ -52,8 +52,7 @@ def notify(
     prefix: str,
     suffix: str,
     remove: str | None,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
     **credentials: Any,
 ) -> None:
@@ -64,7 +63,7 @@ def notify(
     if place is not None and remove is not None:
         raise click.UsageError("--remove takes the ID of a rule, and no URL or target")
     path, added = f"/notifications/{quote(bucket, safe='')}", dict[str, Any]()
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
         found = decode(client.call(method, path, query=query), RuleList)
         if place is not None:

@@ -11,7 +11,7 @@ import msgspec
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, Size, operator_client, reaches_operator
+from api.cli.options import BUCKET, TEXT, NamedCluster, Size, uses_operator_port
 from api.cli.output import print_json, say
 from api.cli.times import EXAMPLES, read_time
 from api.client.http import Client, decode
@@ -132,10 +132,8 @@ def target() -> None:
 @click.argument("url", type=TEXT)
 @_takes_settings
 @click.option("--block-writes", is_flag=True, help="At the cap of a feed, refuse writes rather than drop its events.")
-@reaches_operator
-def add(
-    name: str, url: str, block_writes: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
-) -> None:
+@uses_operator_port
+def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Add a target, and print its ARN. A generated signing secret is shown only once.
 
     \b
@@ -148,7 +146,7 @@ def add(
       s3+http://HOST/BUCKET  (another store, for `trilith replication add`)
     """
     body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         entry = decode(client.send_json("POST", "/targets", body), TargetEntry)
         _print_stored(entry, as_json=as_json)
         if entry.kind == "s3":
@@ -159,10 +157,8 @@ def add(
 @click.argument("name", type=TEXT)
 @click.option("--url", type=TEXT, help="Another URL of the same kind.")
 @_takes_settings
-@reaches_operator
-def change(
-    name: str, url: str | None, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
-) -> None:
+@uses_operator_port
+def change(name: str, url: str | None, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Change a target, which keeps its undelivered events.
 
     An empty value removes a setting; for --signing-secret-file it generates a new secret. --allow replaces all users.
@@ -170,15 +166,14 @@ def change(
     body = _body(**options) | ({} if url is None else {"url": url})
     if not body:
         raise click.UsageError("give at least one option to change")
-    with operator_client(directory, endpoint) as client:
-        _print_stored(decode(client.send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json)
+    _print_stored(decode(cluster.operator().send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json)
 
 
 @target.command("list")
-@reaches_operator
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the targets, with the lag and the last error of each bucket."""
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         found = list_targets(client)
         links = _links(client) if any(one.kind == "s3" for one in found.targets) else []
     if as_json:
@@ -210,11 +205,10 @@ def _links(client: Client) -> list[LinkState]:
 
 @target.command("test")
 @click.argument("name", type=TEXT)
-@reaches_operator
-def try_out(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def try_out(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Send a test event to a target, or find out what another store can do."""
-    with operator_client(directory, endpoint) as client:
-        result = try_target(client, name)
+    result = try_target(cluster.operator(), name)
     if as_json:
         print_json(result)
     elif result.ok:
@@ -231,10 +225,10 @@ def try_out(name: str, directory: str | None, endpoint: str | None, as_json: boo
 @target.command("remove")
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also remove its notification rules, and give up their undelivered events.")
-@reaches_operator
-def remove(name: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Remove a target that no bucket uses."""
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         try:
             client.call("DELETE", target_path(name), query={"force": str(force).lower()}).body()
         except Refused as error:
@@ -252,15 +246,13 @@ def remove(name: str, force: bool, directory: str | None, endpoint: str | None, 
 @click.argument("name", type=TEXT)
 @click.option("--since", type=TEXT, required=True, metavar="TIME", help="Such as 2h, or 2030-01-31T12:00Z.")
 @click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
-@reaches_operator
-def replay(
-    name: str, since: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_operator_port
+def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Send the events since a time again, with their former ids."""
     if (since_ms := read_time(since, takes_day=True)) is None:
         raise click.UsageError(f"--since {since!r} is not a time such as {EXAMPLES}")
     since = iso_time(since_ms)
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         body = {"since": since, "bucket": bucket or ""}
         moved = decode(client.send_json("POST", f"{target_path(name)}/replay", body, idempotent=False), MovedList)
     if as_json:
@@ -275,12 +267,10 @@ def replay(
 @click.argument("name", type=TEXT)
 @click.option("--bucket", type=BUCKET, help="Only in this bucket.")
 @click.option("--all", "everything", is_flag=True, help="All undelivered events.")
-@reaches_operator
-def skip(
-    name: str, bucket: str | None, everything: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_operator_port
+def skip(name: str, bucket: str | None, everything: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Give up the oldest event that a target keeps rejecting, in each bucket."""
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         body = {"all": everything, "bucket": bucket or ""}
         moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body, idempotent=False), MovedList)
     if as_json:

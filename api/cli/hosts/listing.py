@@ -3,7 +3,7 @@
 import click
 
 from api.cli.local.status import needed_hosts
-from api.cli.options import operator_client, reaches_operator
+from api.cli.options import NamedCluster, uses_operator_port
 from api.cli.output import print_json, table
 from api.client.http import decode
 from api.client.progress import shown
@@ -14,11 +14,10 @@ from cluster.text import human_bytes
 
 
 @click.command()
-@reaches_operator
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the hosts with their state, disks and members."""
-    with operator_client(directory, endpoint) as client:
-        facts = decode(client.call("GET", "/status"), StatusFacts)
+    facts = decode(cluster.operator().call("GET", "/status"), StatusFacts)
     if not facts.hosts:
         raise Refused("NotImplemented", "the cluster runs an earlier release; `trilith status` shows its hosts")
     if as_json:

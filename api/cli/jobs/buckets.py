@@ -15,7 +15,15 @@ from api.cli.jobs.following import (
     start,
     warn_of_plain,
 )
-from api.cli.options import BUCKET, PREFIX, TEXT, client_of, plan_option, reaches_cluster, yes_option
+from api.cli.options import (
+    BUCKET,
+    PREFIX,
+    TEXT,
+    NamedCluster,
+    plan_option,
+    uses_object_port,
+    yes_option,
+)
 from api.cli.output import confirm, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
@@ -37,7 +45,7 @@ _prefix_option = click.option("--prefix", type=PREFIX, default="", help="Only th
 @plan_option
 @yes_option
 @no_wait_option
-@reaches_cluster
+@uses_object_port
 def restore(
     name: str,
     point: str,
@@ -46,8 +54,7 @@ def restore(
     plan: bool,
     yes: bool,
     no_wait: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Bring back the objects of a snapshot or of an earlier time.
@@ -55,7 +62,7 @@ def restore(
     Keys that were created later are deleted, unless you give --keep-new. The command first takes a snapshot, and prints
     how to undo the restore. No content is copied.
     """
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         order = RestoreOrder(resolve(client, name, point), prefix, keep_new)
         if plan:
             print_plan(client, name, order, as_json=as_json)
@@ -99,21 +106,14 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
 @click.option("--at", "point", type=TEXT, metavar="LABEL|TIME", help="A snapshot, or a time (default: now).")
 @_prefix_option
 @no_wait_option
-@reaches_cluster
+@uses_object_port
 def clone(
-    name: str,
-    new: str,
-    point: str | None,
-    prefix: str,
-    no_wait: bool,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
+    name: str, new: str, point: str | None, prefix: str, no_wait: bool, cluster: NamedCluster, as_json: bool
 ) -> None:
     """Create a bucket NEW with the objects of NAME, without copying their content.
 
     The new bucket is yours, private and writable. A later change of one bucket does not affect the other.
     """
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         order = CloneOrder(new, None if point is None else resolve(client, name, point), prefix)
         finish(client, start(client, name, order), waits=not no_wait, as_json=as_json)

@@ -6,7 +6,7 @@ import click
 
 from api.cli.grammar import Verbs
 from api.cli.jobs.following import describe_job, finish, job_path, print_job
-from api.cli.options import BUCKET, client_of, reaches_cluster
+from api.cli.options import BUCKET, NamedCluster, uses_object_port
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client import listings
@@ -29,10 +29,10 @@ def job() -> None:
 
 @job.command("list")
 @click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
-@reaches_cluster
-def list_jobs(bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def list_jobs(bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """List the running and the recently ended jobs of a bucket, or of all your buckets."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         found = _jobs_of(client, bucket) if bucket else _all_jobs(client)
         by_id = {one.id: one for one in found}  # a job can belong to two buckets
     jobs = [by_id[job_id] for job_id in sorted(by_id)]
@@ -59,28 +59,26 @@ def _all_jobs(client: Client) -> Iterator[JobEntry]:
 @job.command()
 @_bucket_argument
 @_id_argument
-@reaches_cluster
-def show(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
     """Show how far a job is, and which keys it has skipped."""
-    with client_of(directory, endpoint) as client:
-        print_job(decode(client.call("GET", job_path(bucket, job_id)), JobEntry), as_json=as_json)
+    print_job(decode(cluster.client().call("GET", job_path(bucket, job_id)), JobEntry), as_json=as_json)
 
 
 @job.command()
 @_bucket_argument
 @_id_argument
-@reaches_cluster
-def wait(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def wait(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
     """Wait for the end of a job. The exit code is 8 unless it has done everything."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         finish(client, decode(client.call("GET", job_path(bucket, job_id)), JobEntry), waits=True, as_json=as_json)
 
 
 @job.command()
 @_bucket_argument
 @_id_argument
-@reaches_cluster
-def cancel(bucket: str, job_id: int, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def cancel(bucket: str, job_id: int, cluster: NamedCluster, as_json: bool) -> None:
     """Stop a job. What it has done so far stays."""
-    with client_of(directory, endpoint) as client:
-        print_job(decode(client.call("DELETE", job_path(bucket, job_id)), JobEntry), as_json=as_json)
+    print_job(decode(cluster.client().call("DELETE", job_path(bucket, job_id)), JobEntry), as_json=as_json)

@@ -6,7 +6,7 @@ import click
 
 from api.cli.jobs.following import finish, no_wait_option, print_plan, start
 from api.cli.kept_encryption import KeptEncryption
-from api.cli.options import client_of, plan_option, reaches_cluster, warn
+from api.cli.options import NamedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
 from api.client import names, objects
@@ -14,7 +14,7 @@ from api.client.http import Client
 from api.client.progress import shown
 from api.client.value_warnings import target_warning
 from api.native.jobs_schema import RenameOrder
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused, suppress_refused, with_advice
 
 
 @click.command()
@@ -24,7 +24,7 @@ from cluster.errors import Refused, suppress_refused
 @click.option("--overwrite", is_flag=True, help="Replace objects that have the new names.")
 @plan_option
 @no_wait_option
-@reaches_cluster
+@uses_object_port
 def mv(
     source: str,
     target: str,
@@ -32,8 +32,7 @@ def mv(
     overwrite: bool,
     plan: bool,
     no_wait: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Rename an object or a folder, without copying its content.
@@ -49,9 +48,9 @@ def mv(
     warn(target_warning(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
         raise click.UsageError(f"{source!r} names a folder; add --recursive")
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         order = RenameOrder(names.as_folder(old.key), names.as_folder(new.key), new.bucket, overwrite)
-        try:
+        with with_advice("KeyExists", "--overwrite replaces it"):
             if not recursive:
                 if old == (new := names.target_for(new, old.key)):
                     raise click.UsageError(f"{shown(str(old))} has that name already")
@@ -60,10 +59,6 @@ def mv(
                 print_plan(client, old.bucket, order, as_json=as_json)
             else:
                 finish(client, start(client, old.bucket, order), waits=not no_wait, as_json=as_json)
-        except Refused as error:
-            if error.code != "KeyExists":
-                raise
-            raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
 def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:

@@ -9,7 +9,7 @@ from api.admin.backup_schedules import list_schedules
 from api.admin.schema import ListedSchedule, ScheduleList
 from api.admin.session import administer
 from api.backup.opening import TARGET, canonical, is_remote
-from api.cli.options import config_of, dir_option, reaches_operator
+from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
 from api.cli.output import print_json, say, table
 from api.client.http import Client, decode
 from api.client.ports import find_remote_operator
@@ -47,14 +47,14 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 
 
 @click.command()
-@reaches_operator
-def schedules(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def schedules(cluster: NamedCluster, as_json: bool) -> None:
     """List the schedules of full backups."""
-    if remote := find_remote_operator(directory, endpoint):
+    if remote := find_remote_operator(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
     else:
-        found = administer(config_of(directory), list_schedules, quiet=True)
+        found = administer(config_of(cluster.directory), list_schedules, quiet=True)
     if as_json:
         print_json(found)
     elif found.schedules:

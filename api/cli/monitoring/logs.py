@@ -7,11 +7,12 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import TEXT, operator_client, reaches_operator
+from api.cli.options import TEXT, NamedCluster, uses_operator_port
 from api.cli.output import say
 from api.cli.times import EXAMPLES, read_time
 from api.client.endpoint import existing_directory, find_remote
-from api.client.http import decode
+from api.client.http import Client, decode
+from api.client.ports import find_operator
 from api.client.progress import shown
 from api.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Config, load
@@ -38,7 +39,7 @@ def _since(_context: click.Context, _option: click.Parameter, typed: str | None)
 @click.option("--requests", is_flag=True, help="Also the line of each request. --grep always searches these.")
 @click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The last so many (default: 100).")
 @click.option("--follow", is_flag=True, help="Go on with new lines, until Ctrl-C.")
-@reaches_operator
+@uses_operator_port
 def logs(
     *,
     host: str,
@@ -46,8 +47,7 @@ def logs(
     requests: bool,
     lines: int,
     follow: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
     **texts: str,
 ) -> None:
@@ -58,7 +58,7 @@ def logs(
     """
     wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests)
     missing: list[str] = []
-    pages = _follow(directory, endpoint, wanted, host) if follow else [read_logs(directory, endpoint, wanted, host)]
+    pages = _follow(cluster, wanted, host) if follow else [read_logs(cluster, wanted, host)]
     for number, page in enumerate(pages):
         if page.more and (number or wanted.since):
             say(f"only the last {len(page.lines)} of the matching lines follow")
@@ -71,20 +71,20 @@ def logs(
     sys.exit(CommandExit.INCOMPLETE if missing else CommandExit.OK)
 
 
-def read_logs(directory: str | None, endpoint: str | None, wanted: LogFilter, host: str = "") -> LogPage:
+def read_logs(cluster: NamedCluster, wanted: LogFilter, host: str = "") -> LogPage:
     """The logs of all hosts. If no API process responds, the logs in the cluster's folder. Raises TrilithError."""
     try:
-        return _request(directory, endpoint, wanted, host=host)
+        return _request(cluster, wanted, host=host)
     except Unavailable as error:
-        if host or (config := local_config(directory, endpoint)) is None:
+        if host or (config := local_config(cluster)) is None:
             raise
         found = search_logs(config, wanted)
         return LogPage(found.lines, found.more, [f"any other hosts: {error.message}", *found.unreadable])
 
 
-def local_config(directory: str | None, endpoint: str | None) -> Config | None:
+def local_config(cluster: NamedCluster) -> Config | None:
     """The configuration, if the command uses a cluster's folder on this host. Raises Refused (BadConfig)."""
-    return None if find_remote(directory, endpoint, operator=True) else load(existing_directory(directory) / FILE_NAME)
+    return None if find_remote(*cluster, operator=True) else load(existing_directory(cluster.directory) / FILE_NAME)
 
 
 def describe_line(line: LogLine) -> str:
@@ -93,19 +93,19 @@ def describe_line(line: LogLine) -> str:
     return shown(" ".join((line.time, place, f"{line.level:<7}", line.event, *fields)))
 
 
-def _follow(directory: str | None, endpoint: str | None, wanted: LogFilter, host: str) -> Iterator[LogPage]:
-    page, later = _request(directory, endpoint, wanted, host=host), msgspec.structs.replace(wanted, limit=LINES_MAX)
+def _follow(cluster: NamedCluster, wanted: LogFilter, host: str) -> Iterator[LogPage]:
+    page, later = _request(cluster, wanted, host=host), msgspec.structs.replace(wanted, limit=LINES_MAX)
     while True:
         yield page
         time.sleep(FOLLOW_S)
         try:
-            page = _request(directory, endpoint, later, host=host, cursor=page.cursor)
+            page = _request(cluster, later, host=host, cursor=page.cursor)
         except Unavailable as error:
             page = LogPage([], False, [f"all hosts until the next response: {error.message}"], page.cursor)
 
 
-def _request(directory: str | None, endpoint: str | None, wanted: LogFilter, **query: str) -> LogPage:
+def _request(cluster: NamedCluster, wanted: LogFilter, **query: str) -> LogPage:
     query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
     query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
-    with operator_client(directory, endpoint) as client:
+    with Client(find_operator(*cluster)) as client:
         return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

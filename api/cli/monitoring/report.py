@@ -21,7 +21,7 @@ import click
 import msgspec
 
 from api.cli.monitoring.logs import describe_line, local_config, read_logs
-from api.cli.options import dir_option, endpoint_option, operator_client
+from api.cli.options import NamedCluster, dir_option, endpoint_option
 from api.cli.output import say
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
@@ -61,8 +61,8 @@ class Collector:
     """Collects the parts of one report. Raises Refused (BadConfig) if there is no such cluster."""
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
-        self._cluster = directory, endpoint
-        self._config = local_config(directory, endpoint)
+        self._cluster = NamedCluster(directory, endpoint)
+        self._config = local_config(self._cluster)
         self._missing: list[str] = []
 
     def collect(self) -> tuple[str, list[str]]:
@@ -92,11 +92,11 @@ class Collector:
         return "\n".join(f"{name} = {json.dumps(one if name in _PUBLIC else _hidden(one))}" for name, one in values)
 
     def _get(self, path: str) -> str:
-        with operator_client(*self._cluster) as client:
+        with self._cluster.operator() as client:
             return client.call("GET", path).body().decode()
 
     def _logs(self, level: Level) -> str:
-        page = read_logs(*self._cluster, LogFilter(LINES_MAX, level))
+        page = read_logs(self._cluster, LogFilter(LINES_MAX, level))
         self._missing += [f"the logs of {one}" for one in page.missing]
         return "\n".join(map(describe_line, page.lines))
 

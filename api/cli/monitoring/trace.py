@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_operator_port
 from api.cli.output import say
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -38,10 +38,8 @@ def _milliseconds(_context: click.Context, _option: click.Parameter, value: str 
     "--slower-than", "ms_min", metavar="TIME", callback=_milliseconds, help="Only requests that took 200ms, 2s, ..."
 )
 @click.option("--seconds", type=click.FloatRange(min=0), help="End after this time (default: at Ctrl-C).")
-@reaches_operator
-def trace(
-    seconds: float | None, directory: str | None, endpoint: str | None, as_json: bool, **filters: str | None
-) -> None:
+@uses_operator_port
+def trace(seconds: float | None, cluster: NamedCluster, as_json: bool, **filters: str | None) -> None:
     """Print the requests of all hosts as they end.
 
     A line has the time, the API process, the client, the user, the status, the duration, the bytes of both bodies, and
@@ -49,16 +47,15 @@ def trace(
     """
     query = {name: value for name, value in filters.items() if value is not None}
     is_complete, unreachable = True, set[str]()
-    with operator_client(directory, endpoint) as client:
-        for page in _pages(client, query, math.inf if seconds is None else seconds):
-            for request in page.requests:
-                click.echo(printable_json(msgspec.json.encode(request)) if as_json else _describe(request))
-            for name in sorted(unreachable.intersection(page.processes)):
-                say(f"{shown(name)} reports its requests")
-            for warning in _warnings(page, unreachable):
-                is_complete = False
-                say(f"warning: {shown(warning)}")
-            unreachable = unreachable.union(page.unreachable).difference(page.processes)
+    for page in _pages(cluster.operator(), query, math.inf if seconds is None else seconds):
+        for request in page.requests:
+            click.echo(printable_json(msgspec.json.encode(request)) if as_json else _describe(request))
+        for name in sorted(unreachable.intersection(page.processes)):
+            say(f"{shown(name)} reports its requests")
+        for warning in _warnings(page, unreachable):
+            is_complete = False
+            say(f"warning: {shown(warning)}")
+        unreachable = unreachable.union(page.unreachable).difference(page.processes)
     sys.exit(CommandExit.OK if is_complete else CommandExit.INCOMPLETE)
 
 

@@ -16,7 +16,7 @@ from api.cli.objects.caching import describe_caching
 from api.cli.objects.compression import describe_compression
 from api.cli.objects.rewrites import describe_rewriting, show_plan
 from api.cli.objects.watch import describe_feed
-from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
+from api.cli.options import BUCKET, NamedCluster, bypass_option, uses_object_port
 from api.cli.output import Skipped, print_json, say
 from api.cli.quotas import describe_quota, describe_rates
 from api.cli.shell.names import complete_bucket, complete_name
@@ -42,19 +42,19 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 @click.command()
 @click.argument("bucket", type=BUCKET)
 @takes_changes
-@reaches_cluster
-def mb(bucket: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+@uses_object_port
+def mb(bucket: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Create a bucket. It is private unless --access opens it, and has the cluster's defaults for the other options."""
     changes = Changes(**options)
     if plan:
-        with client_of(directory, endpoint) as client:
+        with cluster.client() as client:
             query = {name: str(value) for name, value in changes.scheme.items()}
             client.call("GET", f"{bucket_path(check_bucket(bucket))}/plan", query=query).body()
         say("note: a plan checks only the name, the right to create it, --copies and --coded")
         text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         path, scheme = bucket_path(bucket), changes.scheme
         made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
         found = _set_up(client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None))
@@ -79,10 +79,8 @@ def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
 @click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
 @click.option("--force", is_flag=True, help="With --recursive, also remove its snapshots and its history.")
 @bypass_option
-@reaches_cluster
-def rb(
-    bucket: str, recursive: bool, force: bool, bypass: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Remove a bucket. It must be empty, unless --recursive.
 
     With --recursive, a locked version does not stop the others. It stays with the bucket, and the exit code is 8.
@@ -90,7 +88,7 @@ def rb(
     if force and not recursive:
         raise click.UsageError("--force needs --recursive")
     locked = Skipped("could not be deleted because of a lock, so the bucket stays")
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         found = _if_allowed(client, bucket_path(bucket)) if recursive else {}
         keeps_past = found.get("keeps_past") and found["name"] == bucket  # an alias shows the facts of its bucket
         if keeps_past and not force:
@@ -136,15 +134,13 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 @click.option("-r", "--recursive", is_flag=True, help="List all levels below, not only this one.")
 @click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
 @click.option("-l", "--long", is_flag=True, help="Also show the storage class.")
-@reaches_cluster
-def ls(
-    name: str, recursive: bool, versions: bool, long: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: NamedCluster, as_json: bool) -> None:
     """List buckets, or the objects of BUCKET[/PREFIX]."""
     name = names.without_scheme(name)
     if versions and not name:
         raise click.UsageError("--versions needs a bucket")
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if not name:
             _list_buckets(client, as_json=as_json)
             return
@@ -209,11 +205,11 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, long: b
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("change", type=click.Choice(list(_STATES)), required=False)
-@reaches_cluster
-def versioning(bucket: str, change: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def versioning(bucket: str, change: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Show, enable or suspend versioning of BUCKET."""
     path = bucket_path(bucket) + "/versioning"
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         response = client.call("GET", path) if change is None else put_json(client, path, versioning=_STATES[change])
         found = decode(response, dict[str, Any])
     print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
@@ -221,10 +217,10 @@ def versioning(bucket: str, change: str | None, directory: str | None, endpoint:
 
 @click.command("show", short_help="Show the size and the settings of a bucket.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
-@reaches_cluster
-def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show_bucket(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
         with suppress_refused("NoSuchPath"):  # an older release has no quotas or no rate limits
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
@@ -281,10 +277,8 @@ def describe_lock(found: dict[str, Any]) -> str:
 @click.command("set", short_help="Change access, versioning, history, quota, encryption, compression, copies.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @takes_changes
-@reaches_cluster
-def set_bucket(
-    name: str, plan: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
-) -> None:
+@uses_object_port
+def set_bucket(name: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Change access, versioning, history, snapshot schedules, quota, encryption, compression or copies of bucket NAME.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
@@ -295,7 +289,7 @@ def set_bucket(
         raise click.UsageError("--plan cannot predict a change of compression, because it does not read the content")
     if not plan and changes == Changes():
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if plan:
             query = {**changes.scheme, "encrypt": "true" if changes.existing else None}
             show_plan(client, name, query, as_json=as_json)

@@ -21,7 +21,13 @@ from api.cli.objects.objects import (
     require_objects_below,
     upload,
 )
-from api.cli.options import reaches_cluster, refuse_version_of_many, version_option, warn
+from api.cli.options import (
+    NamedCluster,
+    refuse_version_of_many,
+    uses_object_port,
+    version_option,
+    warn,
+)
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts
@@ -46,7 +52,7 @@ _NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 @class_option
 @click.option("--no-encrypt", is_flag=True, help="A copy gets the default of its bucket, even if that is weaker.")
 @encryption_options(writes=True, copies=True)
-@reaches_cluster
+@uses_object_port
 def cp(
     source: str,
     target: str,
@@ -55,8 +61,7 @@ def cp(
     storage_class: str,
     no_encrypt: bool,
     encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Upload, download or copy files and folders.
@@ -79,10 +84,10 @@ def cp(
     trilith cp --version-id ID s3://photos/cat.jpg s3://photos/cat.jpg
     """
     refuse_version_of_many(version, recursive=recursive)
-    plain = access_of(directory, endpoint, {})
+    plain = access_of(cluster, {})
     with Client(plain) as client:
         direction = _direction(client, source, target, recursive=recursive)
-    access = access_of(directory, endpoint, encryption, storage_class)
+    access = access_of(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
     if direction == "upload":
         if version is not None or has_source_key:

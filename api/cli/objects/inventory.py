@@ -4,7 +4,7 @@ import click
 import msgspec
 
 from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import names
@@ -46,11 +46,10 @@ def inventory() -> None:
 
 @inventory.command("list")
 @_bucket
-@reaches_cluster
-def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     """List the inventories of a bucket, with their newest reports."""
-    with client_of(directory, endpoint) as client:
-        found = inventories(client, bucket)
+    found = inventories(cluster.client(), bucket)
     if as_json:
         print_json({"bucket": bucket, "inventories": found})
         return
@@ -73,7 +72,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
     default=_DEFAULT_FIELDS,
     help=f"A column, by default the first four of: {', '.join(FIELDS)}.",
 )
-@reaches_cluster
+@uses_object_port
 def add(
     source: str,
     destination: str,
@@ -81,8 +80,7 @@ def add(
     frequency: str,
     versions: bool,
     fields: tuple[str, ...],
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
@@ -99,30 +97,27 @@ def add(
         filter=InventoryFilter(listed.key) if listed.key else None,
         optional_fields=fields,
     )
-    with client_of(directory, endpoint) as client:
-        _store(client, listed.bucket, given, frequency, as_json=as_json)
+    _store(cluster.client(), listed.bucket, given, frequency, as_json=as_json)
 
 
 @inventory.command("set", short_help="Change the schedule of an inventory, or give it your rights.")
 @_bucket
 @_name
 @click.option("--frequency", type=_FREQUENCY, help=_FREQUENCY_HELP)
-@reaches_cluster
-def change(
-    bucket: str, name: str, frequency: str | None, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def change(bucket: str, name: str, frequency: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Store an inventory again, so that its reports are made with your rights, and change its schedule."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         _store(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
 
 
 @inventory.command()
 @_bucket
 @_name
-@reaches_cluster
-def remove(bucket: str, name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def remove(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Remove an inventory. Its reports stay."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         find_inventory(client, bucket, name)  # only checks that the id is not mistyped
         client.call("DELETE", inventory_path(bucket, name)).body()
     if as_json:
@@ -134,8 +129,8 @@ def remove(bucket: str, name: str, directory: str | None, endpoint: str | None, 
 @inventory.command(short_help="Make a report now, and print the name of its manifest.")
 @_bucket
 @_name
-@reaches_cluster
-def run(bucket: str, name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def run(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Make a report of BUCKET as it is now, and print the name of its manifest.
 
     The cluster makes the report, so it continues if this command is interrupted.
@@ -148,8 +143,7 @@ def run(bucket: str, name: str, directory: str | None, endpoint: str | None, as_
             said = progress
             say(shown(progress))
 
-    with client_of(directory, endpoint) as client:
-        report = make_report(client, bucket, name, note)
+    report = make_report(cluster.client(), bucket, name, note)
     if as_json:
         print_json({"bucket": bucket, **msgspec.to_builtins(report)})
     else:

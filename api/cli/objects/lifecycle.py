@@ -16,10 +16,10 @@ from api.cli.options import (
     BUCKET,
     PREFIX,
     TEXT,
+    NamedCluster,
     Size,
-    client_of,
-    reaches_cluster,
     read_document,
+    uses_object_port,
     with_options,
     yes_option,
 )
@@ -106,8 +106,8 @@ def lifecycle() -> None:
 @_bucket
 @_rule_options
 @yes_option
-@reaches_cluster
-def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any) -> None:
+@uses_object_port
+def set_rules(bucket: str, yes: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
     """Add a rule to BUCKET, or replace all its rules by those in FILE.
 
     A new rule replaces the one of the same name, and so by default the one for the same objects. FILE (or standard
@@ -123,7 +123,7 @@ def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | Non
         say(f"warning: {date} has passed, so all objects of {shown(bucket)} that match are deleted at once")
     if passed and not yes and sys.stdin.isatty():
         confirm()
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         revision = None
         if isinstance(new, Rule):
             present = _maybe_read(client, bucket)
@@ -146,11 +146,10 @@ def _expires_at_once(rule: Rule) -> bool:
 
 @lifecycle.command("list")
 @_bucket
-@reaches_cluster
-def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     """Print the rules of BUCKET and their latest scan. `set` accepts the output of --json."""
-    with client_of(directory, endpoint) as client:
-        found = _read(client, bucket)
+    found = _read(cluster.client(), bucket)
     if as_json:
         print_json(found)
         return
@@ -168,10 +167,10 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
 @click.option(
     "--rule", "rule_id", cls=Renamed, formerly="--id", metavar="NAME", type=TEXT, help="Only the rule of this name."
 )
-@reaches_cluster
-def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def remove(bucket: str, rule_id: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Remove all rules of BUCKET, or one of them."""
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         left, revision = None, None
         if rule_id is not None:
             present = _read(client, bucket)
@@ -189,10 +188,8 @@ def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: st
 @_rule_options
 @click.option("--in-days", type=click.IntRange(0, 999_999), default=0, metavar="DAYS", help="As of that later day.")
 @click.option("--summary", is_flag=True, help="Print only the totals.")
-@reaches_cluster
-def plan(
-    bucket: str, in_days: int, summary: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any
-) -> None:
+@uses_object_port
+def plan(bucket: str, in_days: int, summary: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
     """List what a rule, or the rules in FILE, would delete or move today. Changes nothing.
 
     Without either, the present rules of BUCKET are used.
@@ -200,7 +197,7 @@ def plan(
     new = _given(**given)
     counts, size, examined, locked, listed = Counter[Action](), 0, 0, 0, list[Planned]()
     moved, moved_bytes = Counter[str](), Counter[str]()
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         rules = Configuration((new,)) if isinstance(new, Rule) else new or _read(client, bucket).config
         for page in _pages(client, bucket, rules, in_days):
             examined, locked = examined + page.examined, locked + page.locked

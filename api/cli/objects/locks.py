@@ -10,10 +10,10 @@ from api.cli.grammar import Verbs
 from api.cli.objects.buckets import describe_lock, put_json
 from api.cli.options import (
     BUCKET,
+    NamedCluster,
     bypass_option,
-    client_of,
     object_or_prefix,
-    reaches_cluster,
+    uses_object_port,
     version_option,
     yes_option,
 )
@@ -47,16 +47,9 @@ def lock() -> None:
 @_years
 @_compliance
 @yes_option
-@reaches_cluster
+@uses_object_port
 def enable(
-    bucket: str,
-    days: int | None,
-    years: int | None,
-    compliance: bool,
-    yes: bool,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
+    bucket: str, days: int | None, years: int | None, compliance: bool, yes: bool, cluster: NamedCluster, as_json: bool
 ) -> None:
     """Enable object lock and versioning of BUCKET, for good.
 
@@ -66,15 +59,14 @@ def enable(
         raise click.UsageError("give either --days or --years")
     path = bucket_path(bucket)
     default = {"mode": _mode(compliance), "days": days or 0, "years": years or 0} if days or years else None
-    with client_of(directory, endpoint) as client:
-        found = decode(client.call("GET", f"{path}/lock"), dict[str, Any])
+    found = decode(cluster.client().call("GET", f"{path}/lock"), dict[str, Any])
     if not yes and (compliance or not found["enabled"]):
         if not found["enabled"]:
             say(f"Object lock and versioning of {shown(bucket)} can never be turned off again.")
         if compliance:
             say("Nobody can delete a version under compliance retention, or shorten that retention.")
         confirm()
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if not found["enabled"]:
             put_json(client, f"{path}/versioning", versioning="enabled").body()
         if default or not found["enabled"]:
@@ -85,11 +77,11 @@ def enable(
 @lock.command()
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
-@reaches_cluster
-def show(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Show the default retention of a bucket, or the retention and legal hold of an object."""
     where = names.parse(name) if version is None else names.with_key(name, version)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if not where.key:
             found = decode(client.call("GET", f"{bucket_path(where.bucket)}/lock"), dict[str, Any])
             _print_bucket(where.bucket, found, as_json=as_json)
@@ -118,7 +110,7 @@ def show(name: str, version: str | None, directory: str | None, endpoint: str | 
 @_recursive
 @_version
 @yes_option
-@reaches_cluster
+@uses_object_port
 def set_retention(
     name: str,
     days: int | None,
@@ -129,8 +121,7 @@ def set_retention(
     recursive: bool,
     version: str | None,
     yes: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Set or extend the retention of an object. --days and --years count from now."""
@@ -148,7 +139,7 @@ def set_retention(
         path, query = f"{bucket_path(one.bucket)}/retention", _query(one, bypass=bypass)
         put_json(client, path, query, mode=mode, until=end).body()
 
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         done = f"set {mode.lower()} retention until {end} on"
         _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
 
@@ -158,16 +149,8 @@ def set_retention(
 @bypass_option
 @_recursive
 @_version
-@reaches_cluster
-def clear(
-    name: str,
-    bypass: bool,
-    recursive: bool,
-    version: str | None,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_object_port
+def clear(name: str, bypass: bool, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the default retention of a bucket, or the retention of an object."""
 
     def change(client: Client, one: names.Name) -> None:
@@ -175,7 +158,7 @@ def clear(
 
     if name.endswith("/") and not recursive and not names.parse(name).key:  # as with an unset variable in a script
         raise click.UsageError("the key is missing; to remove the default retention, name the bucket without a slash")
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if recursive or version is not None or (where := names.parse(name)).key:
             where = object_or_prefix(name, version, recursive=recursive)
             _change_each(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
@@ -192,16 +175,13 @@ def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
     @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
     @_recursive
     @_version
-    @reaches_cluster
-    def change_hold(
-        name: str, recursive: bool, version: str | None, directory: str | None, endpoint: str | None, as_json: bool
-    ) -> None:
+    @uses_object_port
+    def change_hold(name: str, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
         def change(client: Client, one: names.Name) -> None:
             client.call(method, f"{bucket_path(one.bucket)}/hold", query=_query(one, bypass=False)).body()
 
         where = object_or_prefix(name, version, recursive=recursive)
-        with client_of(directory, endpoint) as client:
-            _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
+        _change_each(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
 
 
 _hold_command("hold", "PUT", "set a legal hold on", "Set a legal hold on an object. It lasts until `release`.")

@@ -12,11 +12,11 @@ import click
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import (
+    NamedCluster,
     Size,
     bypass_option,
-    client_of,
-    reaches_cluster,
     refuse_version_of_many,
+    uses_object_port,
     version_option,
     warn,
 )
@@ -55,7 +55,7 @@ class_option = click.option(
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
 @class_option
 @encryption_options(writes=True)
-@reaches_cluster
+@uses_object_port
 def put(
     source: str,
     target: str,
@@ -66,8 +66,7 @@ def put(
     no_resume: bool,
     storage_class: str,
     encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Store a file, or standard input (-), as BUCKET/KEY.
@@ -76,7 +75,7 @@ def put(
     has changed. With --recursive, files that are stored already are left out, and a file whose name cannot be a key
     does not stop the others; the exit code is 8 then.
     """
-    access = access_of(directory, endpoint, encryption, storage_class)
+    access = access_of(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
     upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json)
 
@@ -138,11 +137,9 @@ def upload(
     skipped.finish()
 
 
-def access_of(
-    directory: str | None, endpoint: str | None, encryption: dict[str, str], storage_class: str = ""
-) -> Access:
+def access_of(cluster: NamedCluster, encryption: dict[str, str], storage_class: str = "") -> Access:
     """The access that these options name."""
-    return replace(find(directory, endpoint), encryption=tuple(encryption.items()), storage_class=storage_class)
+    return replace(find(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
 
 
 def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -193,15 +190,14 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
 @click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
 @version_option()
 @encryption_options()
-@reaches_cluster
+@uses_object_port
 def get(
     source: str,
     target: str,
     recursive: bool,
     version: str | None,
     encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Download BUCKET/KEY to a file, a folder or standard output.
@@ -211,7 +207,7 @@ def get(
     With --recursive, an object that cannot be read, or whose key cannot be a file, does not stop the others; the
     exit code is 8 then.
     """
-    download(access_of(directory, endpoint, encryption), source, target, version, recursive=recursive, as_json=as_json)
+    download(access_of(cluster, encryption), source, target, version, recursive=recursive, as_json=as_json)
 
 
 def download(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
@@ -351,17 +347,10 @@ def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qui
 @click.argument("name", shell_complete=complete_name)
 @version_option()
 @encryption_options()
-@reaches_cluster
-def cat(
-    name: str,
-    version: str | None,
-    encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_object_port
+def cat(name: str, version: str | None, encryption: dict[str, str], cluster: NamedCluster, as_json: bool) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
-    with Client(access_of(directory, endpoint, encryption)) as client, meter(quiet=as_json) as progress:
+    with Client(access_of(cluster, encryption)) as client, meter(quiet=as_json) as progress:
         objects.get_stream(client, names.with_key(name, version), progress)
 
 
@@ -370,22 +359,14 @@ def cat(
 @click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
 @version_option("Delete this version permanently.")
 @bypass_option
-@reaches_cluster
-def rm(
-    name: str,
-    recursive: bool,
-    version: str | None,
-    bypass: bool,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_object_port
+def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay.
 
     With --recursive, a prefix without keys is no error, and the command stops at the first key that is refused.
     """
     refuse_version_of_many(version, recursive=recursive)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if recursive:
             where = names.parse(name)
             targets = [names.Name(where.bucket, entry.key) for entry in listings.keys(client, where)]
@@ -402,17 +383,10 @@ def rm(
 @click.argument("name", shell_complete=complete_name)
 @version_option()
 @encryption_options()
-@reaches_cluster
-def stat(
-    name: str,
-    version: str | None,
-    encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_object_port
+def stat(name: str, version: str | None, encryption: dict[str, str], cluster: NamedCluster, as_json: bool) -> None:
     """Show the metadata of BUCKET/KEY, or of BUCKET."""
-    with Client(access_of(directory, endpoint, encryption)) as client:
+    with Client(access_of(cluster, encryption)) as client:
         facts = objects.stat(client, names.parse(name) if version is None else names.with_key(name, version))
     if as_json:
         print_json(facts)

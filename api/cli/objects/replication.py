@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from api.cli.grammar import Verbs, variant
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, PREFIX, TEXT, client_of, reaches_cluster
+from api.cli.options import BUCKET, PREFIX, TEXT, NamedCluster, uses_object_port
 from api.cli.output import meter, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client, decode, status_of
@@ -66,7 +66,7 @@ _KINDS = {
 @click.option("--no-deletes", is_flag=True, help="Leave out delete markers, so that the target keeps showing objects.")
 @click.option("--remove", is_flag=True, help="Stop replicating, to TARGET or to all targets. The replicas stay.")
 @click.option("--wait", is_flag=True, help="Return when the targets have everything; fail if one cannot get it.")
-@reaches_cluster
+@uses_object_port
 def replicate(
     bucket: str,
     target: str | None,
@@ -75,8 +75,7 @@ def replicate(
     no_deletes: bool,
     remove: bool,
     wait: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Replicate a bucket to a target, or show its lag.
@@ -87,7 +86,7 @@ def replicate(
     if (no_existing or no_deletes or prefix is not None) and (target is None or remove):
         raise click.UsageError("--prefix, --no-existing and --no-deletes describe a new rule for a TARGET")
     name = target and target.removeprefix(ARN_PREFIX)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         present = _read(client, bucket)
         if remove:
             _write(client, bucket, present, _without(present.config, bucket, name))
@@ -113,7 +112,7 @@ def replicate(
 @click.option("--repair", is_flag=True, help="Send again what is missing or different, and then compare again.")
 @click.option("--overwrite", is_flag=True, help="With --repair, also replace objects that are newer at the target.")
 @click.option("--cancel", is_flag=True, help="End the comparison, and forget what it has found.")
-@reaches_cluster
+@uses_object_port
 def verify(
     bucket: str,
     target: str | None,
@@ -121,8 +120,7 @@ def verify(
     repair: bool,
     overwrite: bool,
     cancel: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Compare BUCKET with its replicas, at TARGET or at all targets.
@@ -135,7 +133,7 @@ def verify(
     if cancel and (read or repair):
         raise click.UsageError("--cancel excludes --read and --repair")
     name = target and target.removeprefix(ARN_PREFIX)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         if cancel:
             client.call("DELETE", _verification(bucket), query={"target": name} if name else None).body()
             _show(client, bucket, _read(client, bucket), as_json=as_json)

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from api.cli.grammar import Renamed
-from api.cli.options import TEXT, Duration, Size, client_of, reaches_cluster
+from api.cli.options import TEXT, Duration, NamedCluster, Size, uses_object_port
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
@@ -40,8 +40,8 @@ from metaraft.protocol.search import ANY, Filter
 @click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag.")
 @click.option("--meta", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this user metadata.")
 @click.option("--type", "content_type", type=TEXT, metavar="TYPE", help="A content type: image/png, 'image/*'.")
-@reaches_cluster
-def find(where: str, directory: str | None, endpoint: str | None, as_json: bool, **conditions: Any) -> None:
+@uses_object_port
+def find(where: str, cluster: NamedCluster, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size, age, tags, metadata and type.
 
     Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY a line. A KEY without a value
@@ -49,13 +49,12 @@ def find(where: str, directory: str | None, endpoint: str | None, as_json: bool,
     """
     name, wanted, denied = names.parse(where), _filter(**conditions), 0
     found: list[ObjectEntry] = []
-    with client_of(directory, endpoint) as client:
-        for page in search(client, name, wanted):
-            denied += page.denied
-            if as_json:
-                found += page.objects
-            elif page.objects:
-                click.echo("\n".join(shown(f"{name.bucket}/{entry.key}") for entry in page.objects))
+    for page in search(cluster.client(), name, wanted):
+        denied += page.denied
+        if as_json:
+            found += page.objects
+        elif page.objects:
+            click.echo("\n".join(shown(f"{name.bucket}/{entry.key}") for entry in page.objects))
     if as_json:
         print_json({"objects": found, "denied": denied})
     if denied:
@@ -94,14 +93,14 @@ def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
 
 @click.command()
 @click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_name)
-@reaches_cluster
-def du(where: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.
 
     Of each bucket, with former versions; or of each folder and object directly below BUCKET[/PREFIX], without them.
     Replicas are not counted.
     """
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         counts, sizes = _levels(client, names.parse(where)) if where else _buckets(client)
     rows: list[dict[str, Any]] = [
         {"name": name, "objects": counts[name], "bytes": sizes[name]} for name in sorted(counts)

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document, version_option
+from api.cli.options import BUCKET, TEXT, NamedCluster, read_document, uses_object_port, version_option
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
@@ -42,12 +42,12 @@ def _tagged(name: str, version: str | None) -> names.Name:
 @tag.command("show")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
-@reaches_cluster
-def show_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show_tags(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Print the tags of an object or a bucket, one KEY=VALUE a line."""
     tags: dict[str, str] = {}
     with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
-        document = _request(find(directory, endpoint), "GET", _tagged(name, version), "tagging")
+        document = _request(find(*cluster), "GET", _tagged(name, version), "tagging")
         for element in _parse_xml(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
     if as_json:
@@ -61,10 +61,8 @@ def show_tags(name: str, version: str | None, directory: str | None, endpoint: s
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @click.argument("tags", metavar="KEY=VALUE...", type=TEXT, nargs=-1, required=True)
 @_version
-@reaches_cluster
-def set_tags(
-    name: str, tags: tuple[str, ...], version: str | None, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Replace all tags of an object or a bucket."""
     pairs = [each.partition("=") for each in tags]
     if wrong := [key for key, equals, _ in pairs if not (key and equals)]:
@@ -75,7 +73,7 @@ def set_tags(
         element = ET.SubElement(tag_set, "Tag")
         ET.SubElement(element, "Key").text = key
         ET.SubElement(element, "Value").text = value
-    _request(find(directory, endpoint), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
+    _request(find(*cluster), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
     given = {key: value for key, _, value in pairs}
     print_json({"name": name, "tags": given}) if as_json else click.echo(f"set {len(pairs)} tags of {shown(name)}")
 
@@ -83,10 +81,10 @@ def set_tags(
 @tag.command("remove")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
-@reaches_cluster
-def remove_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def remove_tags(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Remove all tags of an object or a bucket."""
-    _request(find(directory, endpoint), "DELETE", _tagged(name, version), "tagging")
+    _request(find(*cluster), "DELETE", _tagged(name, version), "tagging")
     print_json({"name": name, "tags": {}}) if as_json else click.echo(f"removed the tags of {shown(name)}")
 
 
@@ -129,12 +127,12 @@ _ELEMENTS = {
 @cors.command("set")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
-@reaches_cluster
-def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def set_cors(bucket: str, file: str, cluster: NamedCluster, as_json: bool) -> None:
     """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
     text = in_utf_8(read_document(file, "CORS rules"))
     document = text if text.lstrip().startswith(b"<") else _to_xml(text, file)
-    _request(find(directory, endpoint), "PUT", names.Name(bucket, ""), "cors", document)
+    _request(find(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the CORS rules of {shown(bucket)}")
 
 
@@ -157,11 +155,11 @@ def _to_xml(text: bytes, file: str) -> bytes:
 
 @cors.command("show")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@reaches_cluster
-def show_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show_cors(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     """Print the CORS rules of BUCKET as JSON, which `set` accepts."""
     del as_json  # it is JSON anyway
-    document = _request(find(directory, endpoint), "GET", names.Name(bucket, ""), "cors")
+    document = _request(find(*cluster), "GET", names.Name(bucket, ""), "cors")
     print_json({"CORSRules": [_rule(element) for element in _parse_xml(document).iter("CORSRule")]})
 
 
@@ -176,10 +174,10 @@ def _rule(element: ET.Element) -> dict[str, Any]:
 
 @cors.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@reaches_cluster
-def remove_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def remove_cors(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the CORS rules of BUCKET."""
-    _request(find(directory, endpoint), "DELETE", names.Name(bucket, ""), "cors")
+    _request(find(*cluster), "DELETE", names.Name(bucket, ""), "cors")
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
         f"removed the CORS rules of {shown(bucket)}"
     )

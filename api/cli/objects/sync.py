@@ -28,7 +28,7 @@ import click
 from api.cli.kept_encryption import KeptEncryption
 from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
 from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
-from api.cli.options import plan_option, reaches_cluster, warn
+from api.cli.options import NamedCluster, plan_option, uses_object_port, warn
 from api.cli.output import Skipped, meter, print_json, say
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
@@ -76,16 +76,9 @@ class Result:
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
 @click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
 @plan_option
-@reaches_cluster
+@uses_object_port
 def sync(
-    source: str,
-    target: str,
-    delete: bool,
-    checksum: bool,
-    plan: bool,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
+    source: str, target: str, delete: bool, checksum: bool, plan: bool, cluster: NamedCluster, as_json: bool
 ) -> None:
     """Transfer new and changed files between a folder and a bucket.
 
@@ -97,7 +90,7 @@ def sync(
     """
     options = Options(checksum, delete, plan)
     uploads = _is_upload(source, target)
-    access = find(directory, endpoint)
+    access = find(*cluster)
     result = Result()
     try:
         with Client(access) as client, meter(quiet=as_json) as progress:

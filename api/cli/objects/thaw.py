@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from api.cli.options import client_of, object_or_prefix, reaches_cluster, version_option
+from api.cli.options import NamedCluster, object_or_prefix, uses_object_port, version_option
 from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names
@@ -22,19 +22,11 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
 )
 @click.option("-r", "--recursive", is_flag=True, help="All archived objects below BUCKET/PREFIX.")
 @version_option()
-@reaches_cluster
-def thaw(
-    name: str,
-    days: int,
-    recursive: bool,
-    version: str | None,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_object_port
+def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Make an object in an archive readable for some days."""
     where = object_or_prefix(name, version, recursive=recursive)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))
     if as_json:
         print_json({"restored": count, "restored_until": until})

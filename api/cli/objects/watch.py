@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import client_of, reaches_cluster
+from api.cli.options import NamedCluster, uses_object_port
 from api.cli.output import say
 from api.cli.shell.names import complete_name
 from api.cli.times import read_time
@@ -16,7 +16,7 @@ from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.http.timestamps import iso_time
 from api.native.schema import BucketFeed, ChangeEntry, ChangePage
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, Unavailable, refused_as
 from cluster.text import printable_json
 
 _RETRY_S = 1.0
@@ -30,17 +30,15 @@ _RETRY_S = 1.0
     help="Begin in the past: 10m, 2026-01-31T12:00:00Z, the cursor of a change, or start (all that the feed has).",
 )
 @click.option("--no-wait", is_flag=True, help="End after the changes that have happened so far.")
-@reaches_cluster
-def watch(
-    name: str, since: str | None, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def watch(name: str, since: str | None, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Print the changes of a bucket's objects as they happen.
 
     It switches the bucket's change feed on if necessary, and misses no change while the cluster is unreachable. With
     --json, each change is one line, and has the cursor for --since.
     """
     where = names.parse(name)
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         for change in _changes(client, where, _first_page(client, where, since), waits=not no_wait):
             click.echo(printable_json(msgspec.json.encode(change)) if as_json else _describe(change))
 
@@ -66,16 +64,12 @@ def _first_page(client: Client, where: names.Name, since: str | None) -> ChangeP
     except Refused as error:
         if error.code != "FeedOff" or since is not None:
             raise
-    try:
+    message = (
+        f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the right "
+        f"s3:PutBucketNotification; its owner can run `trilith bucket set {where.bucket} --feed`"
+    )
+    with refused_as("AccessDenied", "AccessDenied", message):
         switch_feed(client, where.bucket, on=True)
-    except Refused as error:
-        if error.code != "AccessDenied":
-            raise
-        message = (
-            f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the right "
-            f"s3:PutBucketNotification; its owner can run `trilith bucket set {where.bucket} --feed`"
-        )
-        raise Refused("AccessDenied", message) from None
     say(f"switched the change feed on; `trilith bucket set {shown(where.bucket)} --no-feed` switches it off")
     return _page(client, where, "start", waits=False)
 

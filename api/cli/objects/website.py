@@ -8,7 +8,7 @@ import click
 
 from api.cli.objects.buckets import put_json
 from api.cli.objects.sync import Options, Result, upload
-from api.cli.options import BUCKET, TEXT, reaches_cluster
+from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
 from api.cli.output import meter, print_json, say
 from api.cli.shell.names import complete_bucket
 from api.client.endpoint import find
@@ -33,7 +33,7 @@ _INDEX, _ERROR = "index.html", "404.html"
 @click.option("--delete", is_flag=True, help="Delete the objects that DIR does not have.")
 @click.option("--public", is_flag=True, help="Make a bucket public although it has objects already.")
 @click.option("--off", is_flag=True, help="Stop serving the website. The objects and their access stay.")
-@reaches_cluster
+@uses_object_port
 def website(
     bucket: str,
     folder: Path | None,
@@ -42,8 +42,7 @@ def website(
     delete: bool,
     public: bool,
     off: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Publish a folder as a website, or show the website of BUCKET.
@@ -56,7 +55,7 @@ def website(
         raise click.UsageError("--off goes without DIR and without other options")
     if delete and folder is None:
         raise click.UsageError("--delete needs DIR")
-    access, path, result = find(directory, endpoint), f"{bucket_path(bucket)}/website", Result()
+    access, path, result = find(*cluster), f"{bucket_path(bucket)}/website", Result()
     with Client(access) as client:
         if changes:
             exists, current = _current(client, bucket)

@@ -9,7 +9,7 @@ import msgspec
 
 from api.access.rights import DISABLED_GROUP, DISABLING_POLICY, POLICY_NAME, Grant, policy_of, rights_in, rights_of
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, client_of, reaches_cluster
+from api.cli.options import TEXT, NamedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.users.iam import Iam
 from api.cli.users.keys import PairsRights, rights_body, takes_rights
@@ -30,10 +30,10 @@ def group() -> None:
 
 
 @group.command("list")
-@reaches_cluster
-def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(cluster: NamedCluster, as_json: bool) -> None:
     """List the groups with their rights and users."""
-    with Iam(directory, endpoint) as iam:
+    with Iam(*cluster) as iam:
         found = [_facts(iam, name) for name in iam.values("ListGroups", "Groups", "GroupName")]
     if as_json:
         print_json({"groups": found})
@@ -46,13 +46,11 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @_name
 @click.argument("users", metavar="[USER]...", type=TEXT, nargs=-1)
 @takes_rights
-@reaches_cluster
-def add(
-    name: str, users: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool, **rights: Any
-) -> None:
+@uses_object_port
+def add(name: str, users: tuple[str, ...], cluster: NamedCluster, as_json: bool, **rights: Any) -> None:
     """Create the group NAME, with these users and rights."""
-    document = _document(directory, endpoint, **rights)
-    with Iam(directory, endpoint) as iam:
+    document = _document(cluster, **rights)
+    with Iam(*cluster) as iam:
         iam.call("CreateGroup", GroupName=name)
         try:
             facts = _change(iam, name, document, users, ())
@@ -68,14 +66,13 @@ def add(
 @click.option("--remove-user", "removed", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
 @click.option("--enabled/--disabled", default=None, help="The users of a disabled group may do nothing.")
 @takes_rights
-@reaches_cluster
+@uses_object_port
 def change(
     name: str,
     added: tuple[str, ...],
     removed: tuple[str, ...],
     enabled: bool | None,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
     **rights: Any,
 ) -> None:
@@ -83,12 +80,12 @@ def change(
 
     Policies that `trilith policy attach` gave it stay in force.
     """
-    document = _document(directory, endpoint, **rights)
+    document = _document(cluster, **rights)
     if not (document or added or removed) and enabled is None:
         raise click.UsageError(
             "nothing to change; give --add-user, --remove-user, --disabled, or --bucket and --rights"
         )
-    with Iam(directory, endpoint) as iam:
+    with Iam(*cluster) as iam:
         iam.call("GetGroup", GroupName=name)  # before a user's account is changed
         if enabled is False:
             iam.call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
@@ -101,22 +98,20 @@ def change(
 
 @group.command()
 @_name
-@reaches_cluster
-def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the group NAME. Its users stay, without its rights."""
-    with Iam(directory, endpoint) as iam:
+    with Iam(*cluster) as iam:
         _remove(iam, name)
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
 
 
-def _document(
-    directory: str | None, endpoint: str | None, buckets: tuple[str, ...], rights: tuple[list[str], ...]
-) -> str:
+def _document(cluster: NamedCluster, buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> str:
     """The policy for these rights; empty without any. Raises Refused (NoSuchBucket)."""
     if not (body := rights_body(buckets, rights)):
         return ""
     granted = rights_of(*msgspec.convert(body.get("grants", [body]), list[Grant]))
-    with client_of(directory, endpoint) as client:
+    with cluster.client() as client:
         for bucket in granted.buckets:
             client.call("GET", bucket_path(bucket)).body()
     return policy_of(granted)

@@ -4,9 +4,10 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
-from api.cli.options import operator_client
 from api.cli.output import say
 from api.client.endpoint import find
+from api.client.http import Client
+from api.client.ports import find_operator
 from api.client.progress import shown
 from api.client.s3 import S3Client, call_iam, reason_of
 from api.s3.protocol import xml
@@ -62,7 +63,7 @@ class Iam:
             if self._folder is None or self._client.access_key != find(str(self._folder), None).access_key:
                 advice = "if it has an account of its own, run this command with the root key on a host of the cluster"
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
-            with operator_client(str(self._folder), None) as operator:
+            with Client(find_operator(str(self._folder), None)) as operator:
                 response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
                 response.body()
                 if warning := response.headers.get("x-warning"):

@@ -18,7 +18,15 @@ import click
 import msgspec
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator, warn
+from api.cli.options import (
+    TEXT,
+    Duration,
+    NamedCluster,
+    config_of,
+    dir_option,
+    uses_operator_port,
+    warn,
+)
 from api.cli.output import print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -114,10 +122,10 @@ def key() -> None:
 
 @key.command("list")
 @click.argument("name", metavar="[USER]", type=TEXT, required=False)
-@reaches_operator
-def show(name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def show(name: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """List the access keys of USER, or of all users."""
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         users = [each for each in all_users(client) if name in (None, each.name)]
     if name is not None and not users:
         raise Refused("NoSuchUser", f"there is no user {name!r}", detail={"status": "404"})
@@ -132,15 +140,14 @@ def show(name: str | None, directory: str | None, endpoint: str | None, as_json:
 @key.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
-@reaches_operator
-def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+@uses_operator_port
+def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Add a key to user NAME. A generated secret is shown only once.
 
     With --bucket and --rights, the key may do only that part of what the user may.
     """
     body = key_body(**options)
-    with operator_client(directory, endpoint) as client:
-        made = post(client, f"/users/{quote(name, safe='')}/keys", body)
+    made = post(cluster.operator(), f"/users/{quote(name, safe='')}/keys", body)
     print_created(made, body, options["secret_key_file"], as_json=as_json)
 
 
@@ -148,33 +155,24 @@ def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, *
 @click.argument("access_key", type=TEXT)
 @click.option("--active/--inactive", default=None, help="Whether requests with it are accepted.")
 @click.option("--expires", type=Duration(never=True), metavar="TIME", help="It ends after 12h, 30d, ..., or never.")
-@reaches_operator
-def change(
-    access_key: str,
-    active: bool | None,
-    expires: int | None,
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
+@uses_operator_port
+def change(access_key: str, active: bool | None, expires: int | None, cluster: NamedCluster, as_json: bool) -> None:
     """Deactivate the key ACCESS_KEY, activate it again, or change when it expires."""
     body: dict[str, Any] = {} if active is None else {"active": active}
     if expires is not None:
         body["expires"] = _time_in(expires) if expires else None
     if not body:
         raise click.UsageError("nothing to change; give --inactive, --active or --expires")
-    with operator_client(directory, endpoint) as client:
-        client.send_json("PUT", _path(access_key), body).body()
+    cluster.operator().send_json("PUT", _path(access_key), body).body()
     print_json({"access_key": access_key, **body}) if as_json else click.echo(f"changed {shown(access_key)}")
 
 
 @key.command("remove")
 @click.argument("access_key", type=TEXT)
-@reaches_operator
-def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def rm(access_key: str, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the key ACCESS_KEY."""
-    with operator_client(directory, endpoint) as client:
-        client.call("DELETE", _path(access_key)).body()
+    cluster.operator().call("DELETE", _path(access_key)).body()
     print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(f"removed {shown(access_key)}")
 
 

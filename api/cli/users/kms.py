@@ -9,7 +9,13 @@ from urllib.parse import quote
 import click
 
 from api.cli.grammar import Verbs
-from api.cli.options import TEXT, operator_client, reaches_operator, with_options, yes_option
+from api.cli.options import (
+    TEXT,
+    NamedCluster,
+    uses_operator_port,
+    with_options,
+    yes_option,
+)
 from api.cli.output import confirm, meter, print_json, say
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -57,36 +63,34 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 @kms.command()
 @click.argument("name", type=TEXT)
 @_takes_settings
-@reaches_operator
-def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+@uses_operator_port
+def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Create the key NAME, in the cluster or in Vault.
 
     Root may use it, and so may the users of root's account whose policies allow kms:GenerateDataKey and kms:Decrypt on
     it. --for names further users.
     """
     body = {"name": name, **_body(**options)}
-    with operator_client(directory, endpoint) as client:
-        _print_one(decode(client.send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
+    _print_one(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
 
 
 @kms.command("set")
 @click.argument("name", type=TEXT)
 @_takes_settings
-@reaches_operator
-def change(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+@uses_operator_port
+def change(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
     """Replace the users of the key NAME, or its address or credentials in Vault."""
     body = _body(**options)
     if not body:
         raise click.UsageError("nothing to change; give --for or an option of Vault")
-    _change(name, body, directory, endpoint, as_json=as_json)
+    _change(name, body, cluster, as_json=as_json)
 
 
 @kms.command("list")
-@reaches_operator
-def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def ls(cluster: NamedCluster, as_json: bool) -> None:
     """List the keys, and count the objects of each."""
-    with operator_client(directory, endpoint) as client:
-        found = decode(client.call("GET", "/kms"), NamedKeyList)
+    found = decode(cluster.operator().call("GET", "/kms"), NamedKeyList)
     if as_json:
         print_json(found)
         return
@@ -101,13 +105,13 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
 @kms.command()
 @click.argument("name", type=TEXT)
 @click.option("--no-wait", is_flag=True, help="Do not wait until all objects are rewrapped.")
-@reaches_operator
-def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def rotate(name: str, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Add a version to the key NAME, and wrap the keys of its objects with it. No data moves.
 
     The steward does the work, and continues if this command is interrupted.
     """
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         entry = decode(client.send_json("POST", f"{_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
         warning = entry.warning
         if not no_wait and not entry.problem:
@@ -120,29 +124,29 @@ def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None
 
 @kms.command()
 @click.argument("name", type=TEXT)
-@reaches_operator
-def disable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def disable(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Refuse all reads and writes under the key NAME, until it is enabled."""
-    _change(name, {"enabled": False}, directory, endpoint, as_json=as_json)
+    _change(name, {"enabled": False}, cluster, as_json=as_json)
 
 
 @kms.command()
 @click.argument("name", type=TEXT)
-@reaches_operator
-def enable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def enable(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Allow the use of the key NAME again."""
-    _change(name, {"enabled": True}, directory, endpoint, as_json=as_json)
+    _change(name, {"enabled": True}, cluster, as_json=as_json)
 
 
 @kms.command("remove")
 @click.argument("name", type=TEXT)
 @click.option("--in-use", is_flag=True, help="Also if objects use it. They are then unreadable for good.")
 @yes_option
-@reaches_operator
-def rm(name: str, in_use: bool, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def rm(name: str, in_use: bool, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the key NAME. A key that locked versions use is never removed."""
     try:
-        _remove(name, directory, endpoint, in_use=False)
+        _remove(name, cluster, in_use=False)
     except Refused as error:
         if error.code != "NamedKeyInUse":
             raise
@@ -152,18 +156,16 @@ def rm(name: str, in_use: bool, yes: bool, directory: str | None, endpoint: str 
         if not yes:
             say(f"{shown(error.message)}. Without the key they are unreadable for good.")
             confirm("the key was not removed")
-        _remove(name, directory, endpoint, in_use=True)
+        _remove(name, cluster, in_use=True)
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
 
 
-def _remove(name: str, directory: str | None, endpoint: str | None, *, in_use: bool) -> None:
-    with operator_client(directory, endpoint) as client:
-        client.call("DELETE", _path(name), query={"in_use": "true"} if in_use else None).body()
+def _remove(name: str, cluster: NamedCluster, *, in_use: bool) -> None:
+    cluster.operator().call("DELETE", _path(name), query={"in_use": "true"} if in_use else None).body()
 
 
-def _change(name: str, body: dict[str, Any], directory: str | None, endpoint: str | None, *, as_json: bool) -> None:
-    with operator_client(directory, endpoint) as client:
-        _print_one(decode(client.send_json("PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
+def _change(name: str, body: dict[str, Any], cluster: NamedCluster, *, as_json: bool) -> None:
+    _print_one(decode(cluster.operator().send_json("PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
 
 
 def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from urllib.parse import unquote
 
 import click
 
-from api.cli.options import TEXT, reaches_cluster, read_document
+from api.cli.options import TEXT, NamedCluster, read_document, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_file
 from api.cli.users.iam import Iam
@@ -19,10 +19,10 @@ _BUILT_IN = "arn:aws:iam::aws:"
 
 
 @click.command()
-@reaches_cluster
-def show_all(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show_all(cluster: NamedCluster, as_json: bool) -> None:
     """List the named policies, and who has them."""
-    with Iam(directory, endpoint) as iam:
+    with Iam(*cluster) as iam:
         found = [(each, _holders(iam, each)) for each in _policies(iam)]
     if as_json:
         print_json({"policies": [{"name": _name(each), "arn": _arn(each), "attached": held} for each, held in found]})
@@ -37,8 +37,8 @@ def show_all(directory: str | None, endpoint: str | None, as_json: bool) -> None
 @click.argument("name", type=TEXT)
 @click.argument("file", shell_complete=complete_file)
 @click.option("--force", is_flag=True, help="Replace the policy NAME if it exists, for all who have it.")
-@reaches_cluster
-def add(name: str, file: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Store FILE as the named policy NAME.
 
     FILE (or standard input, -) is an IAM policy in JSON. `trilith policy attach` gives it to users and groups.
@@ -47,7 +47,7 @@ def add(name: str, file: str, force: bool, directory: str | None, endpoint: str 
         document = decode_text(read_document(file, "policy"))
     except ValueError as error:
         raise Refused("MalformedPolicy", f"{file} is not text: {error}") from None
-    with Iam(directory, endpoint) as iam:
+    with Iam(*cluster) as iam:
         try:
             iam.call("CreatePolicy", PolicyName=name, PolicyDocument=document)
         except Refused as error:
@@ -66,18 +66,11 @@ def _attachment(verb: str, text: str) -> click.Command:
     @click.argument("name", type=TEXT)
     @click.option("--user", "users", type=TEXT, multiple=True, help="A user. Repeat it for several.")
     @click.option("--group", "groups", type=TEXT, multiple=True, help="A group. Repeat it for several.")
-    @reaches_cluster
-    def run(
-        name: str,
-        users: tuple[str, ...],
-        groups: tuple[str, ...],
-        directory: str | None,
-        endpoint: str | None,
-        as_json: bool,
-    ) -> None:
+    @uses_object_port
+    def run(name: str, users: tuple[str, ...], groups: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
         if not users and not groups:
             raise click.UsageError("give --user or --group")
-        with Iam(directory, endpoint) as iam:
+        with Iam(*cluster) as iam:
             arn = _arn(_find(iam, name))
             for kind, holder in [*(("Group", each) for each in groups), *(("User", each) for each in users)]:
                 if (verb, kind) == ("Attach", "User"):

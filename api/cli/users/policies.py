@@ -9,11 +9,10 @@ from api.cli.grammar import Renamed, Verbs
 from api.cli.options import (
     BUCKET,
     TEXT,
-    client_of,
-    operator_client,
-    reaches_cluster,
-    reaches_operator,
+    NamedCluster,
     read_document,
+    uses_object_port,
+    uses_operator_port,
 )
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file
@@ -51,46 +50,41 @@ def _require_one(bucket: str | None, name: str | None) -> None:
 @click.option(
     "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
 )
-@reaches_cluster
-def set_policy(
-    bucket: str, file: str, confirmed: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_object_port
+def set_policy(bucket: str, file: str, confirmed: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Make FILE (or standard input, -) the policy of BUCKET."""
     document = read_document(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
-    with client_of(directory, endpoint) as client:
-        client.send_json("PUT", _path(bucket), document, headers=headers).body()
+    cluster.client().send_json("PUT", _path(bucket), document, headers=headers).body()
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the policy of {shown(bucket)}")
 
 
 @policy.command()
 @_bucket_or_name
-@reaches_cluster
-def show(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def show(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Print the policy of BUCKET, or a named policy."""
     _require_one(bucket, name)
     if bucket is None:
-        with Iam(directory, endpoint) as iam:
+        with Iam(*cluster) as iam:
             document = document_of(iam, name or "").encode()
     else:
-        with client_of(directory, endpoint) as client:
-            document = client.call("GET", _path(bucket)).body()
+        document = cluster.client().call("GET", _path(bucket)).body()
     click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
 @policy.command("remove")
 @_bucket_or_name
-@reaches_cluster
-def rm(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_object_port
+def rm(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: bool) -> None:
     """Remove the policy of BUCKET, or a named policy."""
     _require_one(bucket, name)
     if bucket is None:
-        with Iam(directory, endpoint) as iam:
+        with Iam(*cluster) as iam:
             remove_policy(iam, name or "")
         print_json({"name": name, "removed": True}) if as_json else click.echo(shown(f"removed the policy {name}"))
         return
-    with client_of(directory, endpoint) as client:
-        client.call("DELETE", _path(bucket)).body()
+    cluster.client().call("DELETE", _path(bucket)).body()
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed the policy of {shown(bucket)}")
 
 
@@ -98,15 +92,13 @@ def rm(bucket: str | None, name: str | None, directory: str | None, endpoint: st
 @click.argument("file")
 @click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
 @click.option("--trust", is_flag=True, help="Check it as the trust policy of a role.")
-@reaches_operator
-def check(
-    file: str, bucket: str | None, trust: bool, directory: str | None, endpoint: str | None, as_json: bool
-) -> None:
+@uses_operator_port
+def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_json: bool) -> None:
     """Say what is wrong or has no effect in the policy FILE (or standard input, -), and where. Changes nothing."""
     if trust and bucket is not None:
         raise click.UsageError("--bucket and --trust name a kind of policy each; give one of them")
     document = read_document(file, "policy")
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         query = {"kind": "trust"} if trust else {} if bucket is None else {"bucket": bucket}
         found = decode(client.send_json("POST", "/access/check", document, query), PolicyChecked)
     print_json(found) if as_json else click.echo(f"valid, statements: {found.statements}")
@@ -123,7 +115,7 @@ def check(
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."
 )
-@reaches_operator
+@uses_operator_port
 def explain(
     action: str,
     resource: str,
@@ -131,8 +123,7 @@ def explain(
     access_key: str | None,
     file: str | None,
     context: tuple[str, ...],
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Say whether a request is allowed, and which statement, grant or rule decides. Changes nothing."""
@@ -144,8 +135,7 @@ def explain(
             raise click.UsageError(f"--context {each!r} is not KEY=VALUE, such as aws:SourceIp=10.0.0.1")
         query[name] = value
     document = b"" if file is None else read_document(file, "policy")
-    with operator_client(directory, endpoint) as client:
-        found = decode(client.send_json("POST", "/access/explain", document, query), Explanation)
+    found = decode(cluster.operator().send_json("POST", "/access/explain", document, query), Explanation)
     print_json(found) if as_json else click.echo(shown(found.reason))
     if found.note and not as_json:
         click.echo(f"note: {shown(found.note)}", err=True)

@@ -8,7 +8,7 @@ import click
 
 from api.access.external import is_stand_in
 from api.cli.grammar import Renamed, Verbs
-from api.cli.options import TEXT, operator_client, reaches_operator
+from api.cli.options import TEXT, NamedCluster, uses_operator_port
 from api.cli.output import print_json, say
 from api.cli.quotas import describe_quota, describe_rates, quota_body, rates_body, takes_quota, takes_rates
 from api.cli.users.keys import (
@@ -54,15 +54,14 @@ def user() -> None:
 )
 @click.option("--display-name", type=TEXT, help="Name shown to other users (default: NAME).")
 @click.option("--email", type=TEXT, help="Email address.")
-@reaches_operator
+@uses_operator_port
 def add(
     name: str,
     no_rights: bool,
     canonical_id: str | None,
     display_name: str | None,
     email: str | None,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
     **options: Any,
 ) -> None:
@@ -77,8 +76,7 @@ def add(
     body = key_body(**options) | ({"own_account": False} if no_rights else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
-    with operator_client(directory, endpoint) as client:
-        made = post(client, "/users", body)
+    made = post(cluster.operator(), "/users", body)
     print_created(made, body, options["secret_key_file"], as_json=as_json)
 
 
@@ -87,7 +85,7 @@ def add(
 @takes_rights
 @takes_quota
 @takes_rates
-@reaches_operator
+@uses_operator_port
 def change(
     name: str,
     buckets: tuple[str, ...],
@@ -96,8 +94,7 @@ def change(
     quota_objects: int | None,
     limit_requests: int | None,
     limit_bytes: int | None,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     as_json: bool,
 ) -> None:
     """Change the rights, the quota or the rate limits of user NAME.
@@ -110,7 +107,7 @@ def change(
     if bool(body) == bool(limits or rates):
         raise click.UsageError("give --bucket and --rights, or else --quota or --quota-objects, or a rate limit")
     path = f"/users/{quote(name, safe='')}"
-    with operator_client(directory, endpoint) as client:
+    with cluster.operator() as client:
         if limits:
             body["quotas"] = decode(client.send_json("PUT", f"{path}/quota", limits), QuotaList).quotas
         if rates:
@@ -132,32 +129,30 @@ def change(
 
 
 @user.command("list")
-@reaches_operator
-def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def ls(cluster: NamedCluster, as_json: bool) -> None:
     """List users with their rights, ARNs and access keys."""
-    with operator_client(directory, endpoint) as client:
-        found = all_users(client)
-        if as_json:
-            print_json({"users": list(found)})
-            return
-        for each in found:
-            shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
-            rights = "; ".join(each.rights or ()) or "no rights"
-            rights = f"stand-in: {rights}" if is_stand_in(each.name) else rights if each.keys else "no key"
-            click.echo(shown(f"{each.name}{shown_name}  {rights}  {each.arn}".rstrip()))
-            if each.quota is not None:
-                click.echo(f"  {describe_quota(each.quota)}")
-            if each.limits:
-                click.echo(f"  {describe_rates(each.limits)}")
-            for access_key in each.keys:
-                click.echo(shown(f"  {'  '.join(key_facts(access_key))}"))
+    found = all_users(cluster.operator())
+    if as_json:
+        print_json({"users": list(found)})
+        return
+    for each in found:
+        shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
+        rights = "; ".join(each.rights or ()) or "no rights"
+        rights = f"stand-in: {rights}" if is_stand_in(each.name) else rights if each.keys else "no key"
+        click.echo(shown(f"{each.name}{shown_name}  {rights}  {each.arn}".rstrip()))
+        if each.quota is not None:
+            click.echo(f"  {describe_quota(each.quota)}")
+        if each.limits:
+            click.echo(f"  {describe_rates(each.limits)}")
+        for access_key in each.keys:
+            click.echo(shown(f"  {'  '.join(key_facts(access_key))}"))
 
 
 @user.command("remove")
 @click.argument("name", type=TEXT)
-@reaches_operator
-def rm(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+@uses_operator_port
+def rm(name: str, cluster: NamedCluster, as_json: bool) -> None:
     """Remove a user and its keys. Its buckets stay, managed by root."""
-    with operator_client(directory, endpoint) as client:
-        client.call("DELETE", f"/users/{quote(name, safe='')}").body()
+    cluster.operator().call("DELETE", f"/users/{quote(name, safe='')}").body()
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
