@@ -203,18 +203,24 @@ def reaches_cluster[**P, R](function: Callable[P, R], port: str = "the object po
     return dir_option("a local cluster")(endpoint_option(port)(json_option(function)))
 
 
-def uses_object_port(function: Callable[..., None], port: str = "the object port") -> Callable[..., None]:
-    """The options of `reaches_cluster`. The command gets --dir and --endpoint as a `NamedCluster`, in `cluster`."""
+def takes_cluster(function: Callable[..., None]) -> Callable[..., None]:
+    """Give a command its options --dir and --endpoint as a `NamedCluster`, in the parameter `cluster`."""
 
     @functools.wraps(function)
     def run(*arguments: Any, directory: str | None, endpoint: str | None, **others: Any) -> None:
         function(*arguments, cluster=NamedCluster(directory, endpoint), **others)
 
-    return reaches_cluster(run, port)
+    return run
 
 
-uses_operator_port = functools.partial(uses_object_port, port="either port")
-"""The same options for a command that uses the operator port."""
+def uses_object_port(function: Callable[..., None]) -> Callable[..., None]:
+    """The options of `reaches_cluster`, for a command that takes a `NamedCluster`."""
+    return reaches_cluster(takes_cluster(function))
+
+
+def uses_operator_port(function: Callable[..., None]) -> Callable[..., None]:
+    """The same options for a command that uses the operator port."""
+    return reaches_cluster(takes_cluster(function), "either port")
 
 
 def endpoint_option[F: Callable[..., Any]](port: str = "either port") -> Callable[[F], F]:

@@ -7,7 +7,17 @@ from msgspec.structs import replace
 
 from api.admin.disks.requests import report_outcome
 from api.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
-from api.cli.options import TEXT, Size, config_of, dir_option, endpoint_option, plan_option, yes_option
+from api.cli.options import (
+    TEXT,
+    NamedCluster,
+    Size,
+    config_of,
+    dir_option,
+    endpoint_option,
+    plan_option,
+    takes_cluster,
+    yes_option,
+)
 from api.cli.output import confirm, say
 from api.cli.printer import Printer, takes_printer
 from api.cli.slow_requests import post_slow
@@ -31,6 +41,7 @@ _VERBS = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
 @dir_option()
 @endpoint_option()
 @takes_printer
+@takes_cluster
 def change(
     name: str,
     weight: int | None,
@@ -39,8 +50,7 @@ def change(
     force: bool,
     plan: bool,
     yes: bool,
-    directory: str | None,
-    endpoint: str | None,
+    cluster: NamedCluster,
     printer: Printer,
 ) -> None:
     """Change the weight, the zone or the capacity of the disk NAME.
@@ -50,7 +60,7 @@ def change(
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
-    _send(directory, endpoint, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
+    _send(cluster, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
 
 
 @click.command(short_help="Move all data of a disk to others, before you remove it.")
@@ -62,22 +72,14 @@ def change(
 @dir_option()
 @endpoint_option()
 @takes_printer
-def drain(
-    name: str,
-    cancel: bool,
-    force: bool,
-    plan: bool,
-    yes: bool,
-    directory: str | None,
-    endpoint: str | None,
-    printer: Printer,
-) -> None:
+@takes_cluster
+def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
     """Move all chunks of the disk NAME to others, so that it can be removed.
 
     It gets no new chunks, and serves reads until `trilith disk remove`. `trilith disk list` shows how many chunks are
     left.
     """
-    _send(directory, endpoint, name, DiskDrain(cancel, force, plan), printer, yes=yes)
+    _send(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
 @click.command(short_help="Remove a disk that is drained or lost.")
@@ -88,26 +90,23 @@ def drain(
 @dir_option()
 @endpoint_option()
 @takes_printer
-def remove(
-    name: str, lose_chunks: bool, plan: bool, yes: bool, directory: str | None, endpoint: str | None, printer: Printer
-) -> None:
+@takes_cluster
+def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
     """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 
     On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
     """
     printer.warning_prefix = "at risk"
-    _send(directory, endpoint, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
+    _send(cluster, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
 
 
-def _send(
-    directory: str | None, endpoint: str | None, name: str, request: DiskRequest, printer: Printer, *, yes: bool
-) -> None:
-    if remote := find_remote_operator(directory, endpoint):
+def _send(cluster: NamedCluster, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
+    if remote := find_remote_operator(*cluster):
         _request_remotely(remote, name, request, printer, yes=yes)
     else:
         from api.admin.local.disks import change_disk  # slow to import, and another machine does not need it
 
-        change_disk(config_of(directory), name, request, printer)
+        change_disk(config_of(cluster.directory), name, request, printer)
 
 
 def _request_remotely(access: Access, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:

@@ -1,6 +1,6 @@
 """`trilith bucket` and `trilith ls`: buckets and listings."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -26,7 +26,16 @@ from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.client.removal import removing
 from api.native.bucket_snapshots_schema import Past
-from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, RateLimits, VersionEntry
+from api.native.schema import (
+    BucketCaching,
+    BucketFeed,
+    ObjectEntry,
+    ObjectPage,
+    QuotaEntry,
+    RateLimits,
+    VersionEntry,
+    VersionPage,
+)
 from api.operations.names import check_bucket
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
@@ -144,11 +153,9 @@ def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: NamedClu
         if not name:
             _list_buckets(client, as_json=as_json)
             return
-        where, delimiter = names.parse(name), "" if recursive else "/"
-        if versions:
-            _list_versions(client, where, delimiter, long=long, as_json=as_json)
-        else:
-            _list_objects(client, where, delimiter, long=long, as_json=as_json)
+        list_pages = listings.versions if versions else listings.objects
+        pages = list_pages(client, names.parse(name), "" if recursive else "/")
+        _print_pages(pages, versions=versions, long=long, as_json=as_json)
 
 
 list_buckets = variant(ls, "List the buckets.")
@@ -162,44 +169,30 @@ def _list_buckets(client: Client, *, as_json: bool) -> None:
         click.echo(f"{bucket.created}  {bucket.name}")
 
 
+def _print_pages(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, long: bool, as_json: bool) -> None:
+    entries: list[ObjectEntry | VersionEntry] = []
+    prefixes: list[str] = []
+    for page in pages:
+        found = page.versions if isinstance(page, VersionPage) else page.objects
+        if as_json:
+            entries += found
+            prefixes += page.prefixes
+            continue
+        for prefix in page.prefixes:
+            click.echo(f"{'':<{58 if versions else 40}}{_class_column(None, long=long)}{shown(prefix)}")
+        for entry in found:
+            size, version = str(entry.size), ""
+            if isinstance(entry, VersionEntry):
+                size, version = "deleted" if entry.delete_marker else size, f"{entry.version_id:<36}  "
+            click.echo(f"{entry.created:<24}  {size:>12}  {version}{_class_column(entry, long=long)}{shown(entry.key)}")
+    if as_json:
+        print_json({"versions" if versions else "objects": entries, "prefixes": prefixes})
+
+
 def _class_column(entry: ObjectEntry | VersionEntry | None, *, long: bool) -> str:
     is_stored = entry is not None and not (isinstance(entry, VersionEntry) and entry.delete_marker)
     name = (entry.storage_class or "STANDARD") if entry is not None and is_stored else ""
     return f"{shown(name):<19}  " if long else ""
-
-
-def _list_objects(client: Client, where: names.Name, delimiter: str, *, long: bool, as_json: bool) -> None:
-    objects: list[ObjectEntry] = []
-    prefixes: list[str] = []
-    for page in listings.objects(client, where, delimiter):
-        if as_json:
-            objects += page.objects
-            prefixes += page.prefixes
-            continue
-        for prefix in page.prefixes:
-            click.echo(f"{'':<24}  {'':>12}  {_class_column(None, long=long)}{shown(prefix)}")
-        for entry in page.objects:
-            click.echo(f"{entry.created:<24}  {entry.size:>12}  {_class_column(entry, long=long)}{shown(entry.key)}")
-    if as_json:
-        print_json({"objects": objects, "prefixes": prefixes})
-
-
-def _list_versions(client: Client, where: names.Name, delimiter: str, *, long: bool, as_json: bool) -> None:
-    versions: list[VersionEntry] = []
-    prefixes: list[str] = []
-    for page in listings.versions(client, where, delimiter):
-        if as_json:
-            versions += page.versions
-            prefixes += page.prefixes
-            continue
-        for prefix in page.prefixes:
-            click.echo(f"{'':<24}  {'':>12}  {'':<16}  {_class_column(None, long=long)}{shown(prefix)}")
-        for entry in page.versions:
-            size = "deleted" if entry.delete_marker else str(entry.size)
-            facts = f"{entry.created:<24}  {size:>12}  {entry.version_id:<36}"
-            click.echo(f"{facts}  {_class_column(entry, long=long)}{shown(entry.key)}")
-    if as_json:
-        print_json({"versions": versions, "prefixes": prefixes})
 
 
 @click.command()
