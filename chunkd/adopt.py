@@ -48,10 +48,9 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
     disk = disk or Disk()
     layout = Layout(directory)
     found = folder.read_format(directory)
-    try:
-        lock = lock_folder(directory)
-    except BlockingIOError:
-        raise Refused("DiskInUse", f"a daemon uses {directory}; stop the cluster {found.cluster_id} first") from None
+    lock = lock_folder(
+        directory, busy=Refused("DiskInUse", f"a daemon uses {directory}; stop the cluster {found.cluster_id} first")
+    )
     try:
         found = folder.read_format(directory)  # again, now that nobody else can change it
         taken_back = 0

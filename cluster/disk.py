@@ -342,11 +342,11 @@ def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
     raise OSError(code, os.strerror(code))
 
 
-def lock_file(path: Path) -> int:
+def lock_file(path: Path, *, busy: Exception | None = None) -> int:
     """Create a file if needed and lock it for this process; the lock ends when the returned descriptor is closed.
 
-    The holder may rename or remove the file; the next caller then locks a new file of that name. Raises BlockingIOError
-    if another process has the lock.
+    The holder may rename or remove the file; the next caller then locks a new file of that name. If another process has
+    the lock, this raises `busy`, or by default BlockingIOError.
     """
     if sys.platform == "win32":  # there, nobody can rename or remove an open file
         import msvcrt
@@ -356,7 +356,7 @@ def lock_file(path: Path) -> int:
             msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
         except OSError:
             os.close(fd)
-            raise BlockingIOError(errno.EAGAIN, "another process has locked it", str(path)) from None
+            raise busy or BlockingIOError(errno.EAGAIN, "another process has locked it", str(path)) from None
         return fd
     while True:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -364,20 +364,24 @@ def lock_file(path: Path) -> int:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if is_named(path, fd):
                 return fd
-        except OSError:
+        except OSError as error:
             os.close(fd)
+            if busy and isinstance(error, BlockingIOError):
+                raise busy from None
             raise
         os.close(fd)  # removed between open and flock
 
 
-def lock_folder(folder: Path) -> int:
-    """Lock a folder for this process, as `lock_file`. Raises BlockingIOError; Refused (CannotLock) if the file system
-    cannot lock folders."""
+def lock_folder(folder: Path, *, busy: Exception | None = None) -> int:
+    """Lock a folder for this process, as `lock_file` does. Also raises Refused (CannotLock) if the file system cannot
+    lock folders."""
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         os.close(fd)
+        if busy and isinstance(error, BlockingIOError):
+            raise busy from None
         if error.errno not in _NO_LOCKS:
             raise
         raise Refused(

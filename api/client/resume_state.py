@@ -82,7 +82,8 @@ def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
     name = hashlib.sha256(msgspec.msgpack.encode(facts)).hexdigest()[:32]
     path = folder() / f"{name}.json"
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = _lock(path, f"{file} is being stored as {target} by another process, which holds {path}")
+    message = f"{file} is being stored as {target} by another process, which holds {path}"
+    descriptor = lock_file(path, busy=Refused("UploadUnderWay", message))
     try:
         yield ResumeFile(descriptor)
     finally:
@@ -94,10 +95,3 @@ def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
                 path.unlink()
         if sys.platform != "win32":
             os.close(descriptor)
-
-
-def _lock(path: Path, busy: str) -> int:
-    try:
-        return lock_file(path)
-    except BlockingIOError:
-        raise Refused("UploadUnderWay", busy) from None

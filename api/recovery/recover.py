@@ -175,10 +175,7 @@ def _work_folder(folder: Path) -> Iterator[None]:
     """Lock out other recoveries. The work folder stays only if it has a plan. Raises Refused (RecoveryUnderWay)."""
     work, existed = folder / RECOVERING, folder.exists()
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
-    try:
-        lock = lock_folder(work)
-    except BlockingIOError:
-        raise Refused("RecoveryUnderWay", f"another `trilith recover` runs in {folder}") from None
+    lock = lock_folder(work, busy=Refused("RecoveryUnderWay", f"another `trilith recover` runs in {folder}"))
     try:
         yield
     finally:

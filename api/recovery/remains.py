@@ -127,10 +127,9 @@ def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
                 raise Refused("DiskInUse", f"a member runs in {member}; stop its cluster with `trilith down`")
             lock.close()
     for disk in disks:
-        try:
-            os.close(lock_folder(disk))
-        except BlockingIOError:
-            raise Refused("DiskInUse", f"a daemon uses {disk}; stop its cluster with `trilith down`") from None
+        os.close(
+            lock_folder(disk, busy=Refused("DiskInUse", f"a daemon uses {disk}; stop its cluster with `trilith down`"))
+        )
 
 
 def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:

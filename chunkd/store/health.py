@@ -6,7 +6,8 @@ block. A read-only disk takes puts again when its file system does.
 """
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from chunkd.protocol.messages import DiskState
 from cluster.disk import FULL
@@ -61,6 +62,14 @@ class Health:
             return Unavailable("DiskReadOnly", f"the disk's file system is read-only: {what}")
         self._change("failed", what)
         return Unavailable("DiskFailed", f"the disk has failed: {what}")
+
+    @contextmanager
+    def classifying(self, doing: str) -> Iterator[None]:
+        """Replace an OSError of the block by the error of `classify_error`."""
+        try:
+            yield
+        except OSError as error:
+            raise self.classify_error(error, doing) from error
 
     def _change(self, state: DiskState, reason: str) -> None:
         if self.state != "failed":

@@ -114,7 +114,7 @@ class PackFolder:
 
     def remove(self, pack: Pack) -> None:
         """Erase a pack that has no records in the table. Raises Unavailable."""
-        with self._writing("removing a pack"):
+        with self.health.classifying("removing a pack"):
             self._erase(self.layout.pack(pack.id))
             self.table.forget(pack)
             for source in self.table.packs.copy().values():
@@ -136,7 +136,7 @@ class PackFolder:
     def punch(self, pack: Pack, ranges: Iterable[tuple[int, int]]) -> None:
         """Free the pages in ranges of marked records. This needs no free space. Raises Unavailable."""
         if holes := _whole_pages(ranges):
-            with self._writing("freeing a part of a pack"):
+            with self.health.classifying("freeing a part of a pack"):
                 self._punch(pack, holes)
 
     def _punch(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
@@ -154,15 +154,8 @@ class PackFolder:
     @contextmanager
     def optional(self, doing: str) -> Iterator[None]:
         """Suppress the OSError of a write that may be lost. The error still counts for the disk's health."""
-        with suppress(Unavailable), self._writing(doing):
+        with suppress(Unavailable), self.health.classifying(doing):
             yield
-
-    @contextmanager
-    def _writing(self, doing: str) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            raise self.health.classify_error(error, doing) from error
 
     def _write(self, path: Path, data: bytes, offset: int) -> None:
         with self.capacity.resizing(path), self._opened(path) as fd:

@@ -115,10 +115,7 @@ class Store:
         self._reserved_bytes = 0
         self._opened: OrderedDict[Name, None] = OrderedDict()
         self.disk_id = bytes.fromhex(layout.check(directory, cluster_id, disk_id, node))
-        try:
-            self._lock = lock_folder(directory)
-        except BlockingIOError:
-            raise Refused("DiskInUse", f"another daemon uses {directory}") from None
+        self._lock = lock_folder(directory, busy=Refused("DiskInUse", f"another daemon uses {directory}"))
         try:
             self._start(timings)
         except BaseException:
@@ -157,11 +154,9 @@ class Store:
             return
         self.health.check_writable()
         with self._making:
-            try:
+            with self.health.classifying("creating missing files and folders"):
                 layout.mend(self._disk, self._layout)
                 self.capacity.mend()
-            except OSError as error:
-                raise self.health.classify_error(error, "creating missing files and folders") from error
             self._is_mended = True
 
     def _try_mend(self) -> bool:
@@ -383,10 +378,8 @@ class Store:
         with self._making:
             if space in self._spaces:
                 return
-            try:
+            with self.health.classifying(f"creating the folders of space {space}"):
                 layout.make_space(self._disk, self._layout, space)
-            except OSError as error:
-                raise self.health.classify_error(error, f"creating the folders of space {space}") from error
             self._spaces.add(space)
 
     def _reserve(self, length: int) -> None:
@@ -563,10 +556,8 @@ class Store:
         with self._locks.hold(*names):
             allowed = [self.seen.of(name) < horizon for name in names]
             if old := list(compress(names, allowed)):
-                try:
+                with self.health.classifying("deleting chunks"):
                     self._delete(old, erase=self.is_low() or not self._try_mend())
-                except OSError as error:
-                    raise self.health.classify_error(error, "deleting chunks") from error
             return allowed
 
     def _delete(self, names: list[Name], *, erase: bool) -> None:
@@ -648,12 +639,10 @@ class Store:
         number. Raises Unavailable."""
         if self.health.state == "read_only":
             return 0
-        try:
+        with self.health.classifying("emptying the trash"):
             if self._trash.is_empty() or self._is_kept():
                 return 0
             return self._trash.empty_old() + self._trash.empty_until(lambda: not self.is_low())
-        except OSError as error:
-            raise self.health.classify_error(error, "emptying the trash") from error
 
     def upkeep(self) -> None:
         """Notice changed packs, and save what shortens the next start. Raises OSError."""

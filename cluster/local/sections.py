@@ -116,10 +116,9 @@ def locked_for_change(lock: Path) -> Iterator[None]:
             read_pid(lock.parent / RUN_NAME / PID_FILE) != os.getpid()
         ):  # the supervisor repeats its changes at each start
             raise Unavailable("NotStored", f"{lock.stem} was not changed, because no drive takes writes: {cause}")
-    try:
-        held = lock_file(lock)
-    except BlockingIOError:
-        raise Unavailable("ConfigInUse", f"another command changes {lock.with_suffix('')}; run this again") from None
+    held = lock_file(
+        lock, busy=Unavailable("ConfigInUse", f"another command changes {lock.with_suffix('')}; run this again")
+    )
     try:
         yield
     finally:

@@ -215,10 +215,7 @@ def _unix_listener(address: UnixAddress) -> Generator[socket.socket]:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_folder(path.parent)
     lock = Path(f"{path}.lock")
-    try:
-        held = lock_file(lock)
-    except BlockingIOError as error:
-        raise Refused("AddressInUse", f"another process listens on {address}") from error
+    held = lock_file(lock, busy=Refused("AddressInUse", f"another process listens on {address}"))
     try:
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(path.lstat().st_mode):

@@ -116,10 +116,7 @@ def _publish(partial: Path, file: Path, replace: bool) -> None:
 @contextlib.contextmanager
 def _open_partial(partial: Path) -> Iterator[int]:
     """Open and lock the temporary file. Afterwards the file is removed, unless it has been renamed."""
-    try:
-        descriptor = lock_file(partial)
-    except BlockingIOError:
-        raise Refused("SaveUnderWay", f"another process writes {partial}") from None
+    descriptor = lock_file(partial, busy=Refused("SaveUnderWay", f"another process writes {partial}"))
     try:
         try:
             yield descriptor

@@ -102,10 +102,10 @@ class ReadOnlyMember:
         self._drive, self._free_bytes = volume_of(folder).drive, DriveSpace.of(folder).free
         refuse_quarantined(store)
         with ExitStack() as opened:
-            try:
-                opened.callback(os.close, lock_folder(store))
-            except BlockingIOError:
-                raise Refused("StoreInUse", f"another process has the database in {store} open") from None
+            opened.callback(
+                os.close,
+                lock_folder(store, busy=Refused("StoreInUse", f"another process has the database in {store} open")),
+            )
             self._journal = journal = Journal.open_read_only(
                 journal_directory(config, node), cluster_id=config.cluster_id, slot=node.slot, limits=config.limits
             )

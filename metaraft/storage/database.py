@@ -260,10 +260,9 @@ class Store:
         if (directory / DATA_FILE).stat().st_size == 0:  # LMDB would create an empty database in it
             raise Corrupt("StoreRot", f"the database {directory / DATA_FILE} is empty")
         with contextlib.ExitStack() as opened:
-            try:
-                lock = lock_folder(directory)
-            except BlockingIOError:
-                raise Refused("StoreInUse", f"another process has the database in {directory} open") from None
+            lock = lock_folder(
+                directory, busy=Refused("StoreInUse", f"another process has the database in {directory} open")
+            )
             opened.callback(os.close, lock)
             if (table := create_lock_table()) is not None:
                 opened.callback(os.close, table)

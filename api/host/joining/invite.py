@@ -116,12 +116,12 @@ def invite_hosts(
 def only_invitation(config: Config) -> Iterator[None]:
     """Lock out other invitations, because two invitations could choose the same member to move."""
     (run := Path(config.base, RUN_NAME)).mkdir(mode=0o700, exist_ok=True)
-    try:
-        held = lock_file(run / _LOCK_FILE)
-    except BlockingIOError:
-        raise Refused(
+    held = lock_file(
+        run / _LOCK_FILE,
+        busy=Refused(
             "InvitationOpen", "another `trilith host add` runs here; end it, and invite several hosts with --count"
-        ) from None
+        ),
+    )
     try:
         yield
     finally:
