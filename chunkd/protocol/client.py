@@ -450,15 +450,13 @@ class ChunkClient:
             raise Corrupt("BadHeader", text)
         return known
 
-    async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> Bools:
+    async def have(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
         """Which chunks exist durably; their bytes are not read."""
-        return await self._results(
-            Method.HAVE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, trace_id, space
-        )
+        return await self._results(Method.HAVE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, "", space)
 
-    async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
+    async def undelete(self, ids: Sequence[bytes], *, deadline: float) -> Bools:
         """As `have`, after storing the deleted chunks again whose bytes are still on the disk. Raises as `verify`."""
-        return await self._results(Method.UNDELETE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, "", space)
+        return await self._results(Method.UNDELETE, messages.HaveRequest(tuple(ids), self.disk_id), deadline)
 
     async def stat(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> ChunkStat:
         """A chunk's verified length and hash list. Raises Refused (NoSuchChunk), Corrupt (BadHeader)."""
@@ -475,57 +473,43 @@ class ChunkClient:
         body = messages.RenewRequest(tuple(ids), seen, self.disk_id)
         return await self._results(Method.RENEW, body, deadline, trace_id, space)
 
-    async def delete(
-        self, ids: Sequence[bytes], horizon: int, *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> Bools:
+    async def delete(self, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Bools:
         """Delete the chunks whose every acknowledgement had `seen < horizon`; False for those put or renewed later.
 
         Raises Unavailable (RevisionUnknown) until `present` was called after the daemon's start.
         """
         body = messages.DeleteRequest(tuple(ids), horizon, self.disk_id)
-        return await self._results(Method.DELETE, body, deadline, trace_id, space)
+        return await self._results(Method.DELETE, body, deadline)
 
-    async def present(
-        self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> None:
+    async def present(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
         """Send the current revision of the space, read after `status` returned this `boot`, and the feature level.
 
         The revision replaces what the daemon forgot at its start. Raises Refused (StaleBoot) after another start.
         """
-        await self._send(Method.PRESENT, messages.PresentRequest(boot, revision, level), deadline, trace_id, space)
+        await self._send(Method.PRESENT, messages.PresentRequest(boot, revision, level), deadline)
 
-    async def set_capacity(self, bytes_max: int, *, deadline: float, trace_id: str = "", space: int = 1) -> None:
+    async def set_capacity(self, bytes_max: int, *, deadline: float) -> None:
         """Limit the bytes of all chunk files, durably; 0: no limit. For a first limit the daemon sums up its files."""
-        await self._send(
-            Method.SET_CAPACITY, messages.CapacityRequest(bytes_max, self.disk_id), deadline, trace_id, space
-        )
+        await self._send(Method.SET_CAPACITY, messages.CapacityRequest(bytes_max, self.disk_id), deadline)
 
-    async def list(
-        self, after: bytes = b"", limit: int = 1000, *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> tuple[tuple[bytes, ...], bool]:
+    async def list(self, after: bytes = b"", limit: int = 1000, *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
         """Ids greater than `after`, in order, and whether more follow."""
-        page = await self._call(
-            Method.LIST, messages.ListRequest(after, limit), messages.ChunkPage, deadline, trace_id, space
-        )
+        page = await self._call(Method.LIST, messages.ListRequest(after, limit), messages.ChunkPage, deadline)
         return page.ids, page.more
 
-    async def files(
-        self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> tuple[ReplicaFile | None, ...]:
+    async def files(self, ids: Sequence[bytes], *, deadline: float) -> tuple[ReplicaFile | None, ...]:
         """Size and age of replicas; None for missing ones. Raises Refused (NoSuchMethod) if the daemon's program does
         not have this call yet."""
         body = messages.FilesRequest(tuple(ids), self.disk_id)
-        return (await self._call(Method.FILES, body, messages.ReplicaFiles, deadline, trace_id, space)).files
+        return (await self._call(Method.FILES, body, messages.ReplicaFiles, deadline)).files
 
-    async def copy_from(
-        self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float, trace_id: str = "", space: int = 1
-    ) -> None:
+    async def copy_from(self, chunk_id: bytes, source: "ChunkClient", seen: int, *, deadline: float) -> None:
         """Let the daemon copy a chunk from another one in the background; returns when it is durable.
 
         Raises as `get` of the source and `put` of this daemon; Refused (UnknownNode).
         """
         body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published))
-        await self._send(Method.COPY_FROM, body, deadline, trace_id, space)
+        await self._send(Method.COPY_FROM, body, deadline)
 
     async def copy_many(
         self, ids: Sequence[bytes], source: "ChunkClient", seen: int, *, deadline: float
@@ -554,7 +538,7 @@ class ChunkClient:
         self, ids: Sequence[bytes], source: "ChunkClient", seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
         body = messages.CopyManyRequest(tuple(ids), source.name, seen, self.disk_id, str(source.published))
-        errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline, "", 1)
+        errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline)
         if len(errors) != len(ids):
             raise Unavailable("BadAnswer", f"{self.name} returned {len(errors)} results for {len(ids)} chunks")
         return [None if error is None else from_wire(error) for error in errors]
@@ -566,11 +550,11 @@ class ChunkClient:
         body = messages.ChunkRequest(chunk_id, background)
         return (await self._call(Method.REPORT, body, messages.ReportResponse, deadline, trace_id, space)).verdict
 
-    async def verify(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> tuple[Verdict, ...]:
+    async def verify(self, ids: Sequence[bytes], *, deadline: float) -> tuple[Verdict, ...]:
         """As `report`, but throttled, for as many of the first chunks as the daemon verifies in one turn. Raises
         Refused (NoSuchMethod) if its program does not have this call yet."""
         body = messages.VerifyRequest(tuple(ids), self.disk_id)
-        found = (await self._call(Method.VERIFY, body, messages.Verdicts, deadline, "", space)).verdicts
+        found = (await self._call(Method.VERIFY, body, messages.Verdicts, deadline)).verdicts
         if not 0 < len(found) <= len(ids):
             raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} verdicts for {len(ids)} chunks")
         return found
@@ -582,7 +566,7 @@ class ChunkClient:
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         """Report chunks with too few replicas, and whether further ones were `dropped`. The daemon need not have them.
         Raises Refused (NoSuchMethod) if its program does not have this call yet."""
-        await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline, "", 1)
+        await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline)
 
     async def next_short(
         self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
@@ -590,17 +574,13 @@ class ChunkClient:
         """Let the daemon forget the reported chunks that are `done`; the oldest of the others, and whether more
         follow. `counted` is as in `messages.NextShortRequest`."""
         body = messages.NextShortRequest(tuple(done), counted)
-        page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline, "", 1)
+        page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline)
         return page.ids, page.more
 
-    async def status(
-        self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False
-    ) -> NodeStatus:
+    async def status(self, *, deadline: float, workers: bytes = b"", is_last: bool = False) -> NodeStatus:
         """State of the daemon and its disk. This regular call also closes the connections that no transfer needs."""
         self._pool.close_unused()
-        status = await self._call(
-            Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline, trace_id, 1
-        )
+        status = await self._call(Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline)
         self.cached_files = (
             CachedFiles(status.folder, self._hash_lists) if status.folder and self.on_this_host else None
         )
@@ -608,11 +588,11 @@ class ChunkClient:
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
         """The reports of the processes that poll the daemon. An earlier release refuses (NoSuchMethod)."""
-        return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline, "", 1)
+        return await self._call(Method.WORKER_REPORTS, messages.StatusRequest(), list[WorkerReport], deadline)
 
     async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
         """Exchange messages with other processes. An earlier release refuses (NoSuchMethod)."""
-        return await self._call(Method.RELAY, request, messages.RelayPage, deadline, "", 1)
+        return await self._call(Method.RELAY, request, messages.RelayPage, deadline)
 
     async def logs(self, wanted: bytes, *, deadline: float) -> bytes:
         """As `cluster.rpc.logs.send_logs`, on the daemon's host. An earlier release refuses (NoSuchMethod)."""
@@ -625,8 +605,8 @@ class ChunkClient:
         method: Method,
         body: messages.HaveRequest | messages.RenewRequest | messages.DeleteRequest,
         deadline: float,
-        trace_id: str,
-        space: int,
+        trace_id: str = "",
+        space: int = 1,
     ) -> Bools:
         found = (await self._call(method, body, messages.Results, deadline, trace_id, space)).results
         if len(found) != len(body.ids):
@@ -634,11 +614,13 @@ class ChunkClient:
         return [*found]
 
     async def _call[T](
-        self, method: Method, body: msgspec.Struct, kind: type[T], deadline: float, trace_id: str, space: int
+        self, method: Method, body: msgspec.Struct, kind: type[T], deadline: float, trace_id: str = "", space: int = 1
     ) -> T:
         return self._decode(await self._send(method, body, deadline, trace_id, space), kind)
 
-    async def _send(self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int) -> bytes:
+    async def _send(
+        self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str = "", space: int = 1
+    ) -> bytes:
         try:
             return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
         except OutcomeUnknown as error:
