@@ -24,6 +24,7 @@ from api.encryption.cipher import ObjectKey, PartKey, parts_of
 from api.encryption.decryption import inline_content
 from api.encryption.sealing import binding, unseal
 from api.http.timestamps import iso_time
+from api.http.version_ids import id_of
 from api.kms.material import credentials_of, opens, sealed_with, version_bytes
 from api.kms.object_keys import open_with_customer_key
 from api.kms.service import unbound
@@ -34,7 +35,6 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import DEFAULT_SPACE, Assembled, ChunkRef, Inline, Part, Parts, Version, Which
 from metaraft.protocol.named_keys import VaultKey
-from metaraft.protocol.originals import version_id
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListObjects, ListVersions
 from metaraft.protocol.results import Failed
@@ -54,10 +54,6 @@ class Taken(NamedTuple):
     versions: int = 0
     size: int = 0
     left_out: int = 0
-
-
-def id_of(version: Version | ListedVersion) -> str:
-    return version_id(version.revision, version.null, version.stored_id)
 
 
 class SavedKeys:

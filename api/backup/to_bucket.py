@@ -22,12 +22,13 @@ from msgspec.structs import replace
 from api.admin.schema import Extracted
 from api.backup.connection import Connection, connect
 from api.backup.fill import fill_chunks, lost_among
-from api.backup.objects import SavedRun, Taken, id_of
+from api.backup.objects import SavedRun, Taken
 from api.backup.version_writer import VersionWriter
 from api.client.names import Name
 from api.data.chunk_rows import QUERIED_MAX
 from api.data.coding.placement import not_carried
 from api.data.readability import Readability
+from api.http.version_ids import id_of
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.outside_proxy import set_proxy

@@ -85,12 +85,6 @@ class GroupFsync:
             code = (mine.error and mine.error.errno) or errno.EIO
             raise OSError(code, os.strerror(code), str(folder)) from mine.error
 
-    def waiting(self, folder: Path) -> int:
-        """Number of threads that wait for an fsync that has not begun."""
-        with self._guard:
-            following = self._next.get(folder)
-            return following.users if following is not None else 0
-
     def _run(self, folder: Path, mine: _Round, before: _Round | None) -> None:
         with self._guard:
             del self._next[folder]

@@ -41,8 +41,6 @@ type ChangeKind = Literal[
 version, which keeps its revision. `restore` is the request to restore it from an archive, and `restored` makes it
 readable."""
 
-ADDING: frozenset[ChangeKind] = frozenset({"put", "post", "copy", "complete"})
-
 
 class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The request that caused a change; empty for the cluster's own work.

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from urllib.parse import urlencode
 
 from api.iam.protocol.responses import VERSIONS
-from api.s3.protocol.operation import COMMON_HEADERS, Operation
+from api.s3.protocol.operation import Operation
 from api.s3.protocol.operations import BY_NAME, OPERATIONS
 from tests.api.s3 import browser_forms
 from tests.api.s3.example_requests import target
@@ -18,6 +18,7 @@ from tests.api.s3.signed_client import (
     session,
     two_users,
 )
+from tests.api.s3.supported import COMMON_HEADERS
 from tests.api.whole_cluster import ACCESS
 from tests.http_response import HttpResponse
 from tests.security.anns_bucket import FORM, allow

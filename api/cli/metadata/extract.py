@@ -7,7 +7,7 @@ import click
 
 from api.admin.schema import Extracted, SavedObject
 from api.backup.locks import Lock
-from api.backup.objects import SavedRun, id_of, open_run
+from api.backup.objects import SavedRun, open_run
 from api.backup.to_bucket import get_into
 from api.backup.to_folder import get_files
 from api.cli.metadata.backup import list_backups
@@ -18,6 +18,7 @@ from api.client.encryption import read_customer_key
 from api.client.names import Name, parse, with_key
 from api.client.progress import shown
 from api.http.timestamps import iso_time
+from api.http.version_ids import id_of
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux

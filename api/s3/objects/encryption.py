@@ -8,7 +8,7 @@ from api.operations.rewrites import Rewrites
 from api.s3.formats.headers import version_headers
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
-from api.s3.protocol.lookup import requested_version, s3_refusal
+from api.s3.protocol.lookup import requested_version, s3_refusals
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import empty_response
 from cluster.errors import Refused
@@ -26,10 +26,8 @@ class ObjectKeyHandler:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         key_id, bucket_key = _parse(await read_document(request, "ObjectEncryption"))
         await self.rewrites.require_new_key(name.bucket, request.call)
-        try:
+        with s3_refusals(name.key):
             version_id = await self.objects.set_key(name, key_id, request.call, bucket_key=bucket_key)
-        except Refused as error:
-            raise s3_refusal(error, name.key) from None
         return empty_response(*version_headers(version_id))
 
 

@@ -11,7 +11,7 @@ from api.operations.objects import Objects
 from api.s3.formats import locks
 from api.s3.formats.headers import version_headers
 from api.s3.protocol.documents import read_document
-from api.s3.protocol.lookup import find_version, requested_version, s3_refusal
+from api.s3.protocol.lookup import find_version, requested_version, s3_refusals
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, xml_response
 from cluster.errors import Refused
@@ -73,10 +73,8 @@ class LockHandlers:
         await self.authorizer.require("s3:PutObjectRetention", name.bucket, name.key, call, context, name.which)
         asks = locks.parse_flag(request.headers, locks.BYPASS)
         bypass = asks and await may_bypass(self.authorizer, name, call, context)
-        try:
+        with s3_refusals(name.key):
             version_id = await self.objects.set_retention(name, retention, call, bypass=bypass)
-        except Refused as error:
-            raise s3_refusal(error, name.key) from None
         return empty_response(*version_headers(version_id))
 
     async def _put_hold(self, request: S3Request) -> Response:
@@ -84,10 +82,8 @@ class LockHandlers:
         hold = locks.parse_hold(await read_document(request, "LegalHold"))
         context = request.context.with_facts(lock_facts(Lock(hold=hold), time.time()))
         await self.authorizer.require("s3:PutObjectLegalHold", name.bucket, name.key, call, context, name.which)
-        try:
+        with s3_refusals(name.key):
             version_id = await self.objects.set_hold(name, hold, call)
-        except Refused as error:
-            raise s3_refusal(error, name.key) from None
         return empty_response(*version_headers(version_id))
 
 

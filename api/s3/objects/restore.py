@@ -9,7 +9,7 @@ from api.http.messages import Response
 from api.operations.lifecycles import Lifecycles
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
-from api.s3.protocol.lookup import requested_version, s3_refusal
+from api.s3.protocol.lookup import requested_version, s3_refusals
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
@@ -28,10 +28,8 @@ class RestoreHandler:
         """202, or 200 if the object was readable already and only the end has changed."""
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         days = _days(await read_document(request, "RestoreRequest"))
-        try:
+        with s3_refusals(name.key):
             done = await self.lifecycles.restore(name, days, request.call)
-        except Refused as error:
-            raise s3_refusal(error, name.key) from None
         return Response(200 if done.was_readable else 202, length=0)
 
 

@@ -11,10 +11,9 @@ from api.operations.values import shown_version
 from api.s3.formats.headers import version_headers
 from api.s3.formats.tagging import parse_tagging, write_tagging
 from api.s3.protocol.documents import read_document
-from api.s3.protocol.lookup import find_version, requested_version, s3_refusal
+from api.s3.protocol.lookup import find_version, requested_version, s3_refusals
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
-from cluster.errors import Refused
 from cluster.limits import KIB
 
 TAGGING_BYTES_MAX = 64 * KIB
@@ -52,7 +51,5 @@ class TaggingHandlers:
 
     async def _set_tags(self, request: S3Request, tags: dict[str, str]) -> str | None:
         version = requested_version(request.query)
-        try:
+        with s3_refusals(request.key):
             return await self.objects.set_tags(request.bucket, request.key, tags, request.call, version=version)
-        except Refused as error:
-            raise s3_refusal(error, request.key) from None

@@ -13,10 +13,9 @@ from api.s3.formats.acl import acl_in_headers, write_acl
 from api.s3.formats.headers import version_headers
 from api.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.protocol.documents import read_body
-from api.s3.protocol.lookup import find_version, requested_version, s3_refusal
+from api.s3.protocol.lookup import find_version, requested_version, s3_refusals
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import empty_response, xml_response
-from cluster.errors import Refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +54,6 @@ class ObjectAclHandlers:
         if enforced:  # the ACL has no effect
             return empty_response(*version_headers(shown_version(found.bucket, found.version)))
         version = requested_version(request.query)
-        try:
+        with s3_refusals(request.key):
             version_id = await self.objects.set_acl(request.bucket, request.key, acl, call, version=version)
-        except Refused as error:
-            raise s3_refusal(error, request.key) from None
         return empty_response(*version_headers(version_id))

@@ -1,6 +1,7 @@
 """Reads and deletes the version that a request names, and gives errors S3's details."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from api.access.authorizer import MISSING
 from api.http.conditions import http_date
@@ -90,6 +91,15 @@ def s3_refusal(error: Refused, key: str) -> Refused:
         message = "The specified method is not allowed against this resource: it is a delete marker."
         return Refused("MethodNotAllowed", message, detail=detail)
     return error
+
+
+@contextmanager
+def s3_refusals(key: str) -> Iterator[None]:
+    """Give the refusals of a change of this key S3's details, as `s3_refusal` does."""
+    try:
+        yield
+    except Refused as error:
+        raise s3_refusal(error, key) from None
 
 
 def no_such_key(error: Refused, key: str) -> Refused:

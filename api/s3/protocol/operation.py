@@ -7,26 +7,6 @@ from typing import Literal
 type Target = Literal["service", "bucket", "object"]
 type Support = Literal["full", "none configured", "not implemented"]
 
-COMMON_HEADERS = (
-    "amz-sdk-invocation-id",
-    "authorization",
-    "content-length",
-    "date",
-    "expect",
-    "host",
-    "origin",
-    "transfer-encoding",
-    "x-amz-content-sha256",
-    "x-amz-date",
-    "x-amz-decoded-content-length",
-    "x-amz-expected-bucket-owner",
-    "x-amz-request-payer",
-    "x-amz-security-token",
-    "x-amz-trailer",
-    "x-forwarded-proto",
-)
-"""Headers that all operations accept: for transfer, signature and retries, the bucket's expected owner, who pays."""
-
 
 @dataclass(frozen=True, slots=True)
 class Operation:

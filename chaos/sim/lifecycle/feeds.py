@@ -16,12 +16,13 @@ from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import Unavailable
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import Expire
-from metaraft.protocol.feed import ADDING, Change, Feed, Gap, Subscription
+from metaraft.protocol.feed import Change, Feed, Gap, Subscription
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.rows.feeds import changes_after, decode_change, feed_of
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Reader
 
+_ADDING = frozenset({"put", "post", "copy", "complete"})
 _MARKING, _REMOVING = ("marker", "expire_marker"), ("delete", "expire")
 
 type _Described = tuple[int, bool, bool, int, str]
@@ -70,7 +71,7 @@ def _explains(changes: list[Change], before: list[Version], after: list[Version]
     versions = [_described(version) for version in before]
     for change in changes:
         named = change.version, change.null, change.is_marker, change.size, change.etag
-        if change.kind in ADDING or change.kind in _MARKING:
+        if change.kind in _ADDING or change.kind in _MARKING:
             if change.is_marker != (change.kind in _MARKING):
                 return False
             versions = [named, *(one for one in versions if not (one[1] and change.null))]

@@ -19,11 +19,11 @@ from api.native.headers import (
 )
 from api.native.routes import Route, match_path
 from api.operations.names import check_bucket, decode_key, may_exist
-from api.s3.protocol.operation import COMMON_HEADERS
 from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
 from cluster.limits import Limits
 from tests.api.refusals import raises_code
+from tests.api.s3.supported import COMMON_HEADERS
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=200)
 LIMITS = Limits()

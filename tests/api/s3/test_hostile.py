@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from api.s3.protocol import xml
-from api.s3.protocol.operation import COMMON_HEADERS
 from api.s3.protocol.operations import OPERATIONS, Operation
 from tests.api.s3.browser_forms import BOUNDARY, CONTENT_TYPE, Condition, body, part, signed
 from tests.api.s3.composed_dialect import Composed, composed
 from tests.api.s3.example_requests import EXAMPLES, Example
 from tests.api.s3.local_dialect import md5
+from tests.api.s3.supported import COMMON_HEADERS
 from tests.api.whole_cluster import running_cluster
 
 LONG = "x" * 8192

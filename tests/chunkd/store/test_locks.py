@@ -9,6 +9,12 @@ from chunkd.store.locks import GroupFsync, NameLocks
 from tests.polling import PATIENCE_S, block_until
 
 
+def waiting(syncs, folder):
+    """The number of threads that wait for an fsync that has not begun."""
+    following = syncs._next.get(folder)
+    return 0 if following is None else following.users
+
+
 def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
     locks = NameLocks()
     inside: list[str] = []
@@ -60,7 +66,7 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
     others = [threading.Thread(target=sync, args=(number,)) for number in range(1, 9)]
     for thread in others:
         thread.start()
-    block_until(lambda: syncs.waiting(Path("x")) >= 8)
+    block_until(lambda: waiting(syncs, Path("x")) >= 8)
     assert done == []
     leave.set()
     for thread in (first, *others):
@@ -97,7 +103,7 @@ def test_a_failed_fsync_fails_for_all_threads_that_share_it(error: Exception) ->
     assert running.wait(PATIENCE_S)
     for thread in threads[1:]:
         thread.start()
-    block_until(lambda: syncs.waiting(Path("x")) >= 3)
+    block_until(lambda: waiting(syncs, Path("x")) >= 3)
     leave.set()
     for thread in threads:
         thread.join(PATIENCE_S)
@@ -130,7 +136,7 @@ def test_after_a_failed_fsync_the_next_one_fails_without_being_tried() -> None:
     assert running.wait(PATIENCE_S)
     for thread in threads[1:]:
         thread.start()
-    block_until(lambda: syncs.waiting(Path("x")) >= 2)
+    block_until(lambda: waiting(syncs, Path("x")) >= 2)
     leave.set()
     for thread in threads:
         thread.join(PATIENCE_S)
