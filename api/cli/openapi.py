@@ -3,13 +3,14 @@
 import click
 import msgspec
 
-from api.cli.options import NamedCluster, dir_option
+from api.cli.options import NamedCluster, dir_option, takes_cluster
 
 
 @click.command()
 @click.argument("api", type=click.Choice(["rest", "operator"]))
 @dir_option("a local cluster")
 @click.option("--endpoint", help="URL of that API's port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
+@takes_cluster
 def openapi(api: str, cluster: NamedCluster) -> None:
     """Print the OpenAPI document of an API.
 

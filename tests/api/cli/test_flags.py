@@ -4,12 +4,15 @@ The table has each option that several commands share, with its meaning and thos
 command, check that the option means the same there; otherwise choose another name.
 """
 
+import inspect
 import re
 from collections import defaultdict
 
 import click
 
+from api.cli.options import takes_cluster
 from tests.api.cli.listed import listed_commands, listed_options
+from tests.stored import interface
 
 MEANINGS = """
 --access-key          | an access key of a user                         | key login policy user
@@ -142,3 +145,14 @@ def test_an_option_takes_a_value_in_all_commands_or_in_none() -> None:
         for flag, option in listed_options(command).items():
             kinds[flag].add(option.is_flag or option.flag_value == "")  # that value can be left out
     assert [flag for flag, found in kinds.items() if len(found) > 1] == []
+
+
+def test_a_command_that_takes_a_cluster_gets_it_from_its_options():
+    bundling = takes_cluster(print).__code__
+    for name, command in interface.commands():
+        layers = [command.callback or print]
+        while hasattr(layers[-1], "__wrapped__"):
+            layers.append(layers[-1].__wrapped__)
+        is_bundled = any(getattr(one, "__code__", None) is bundling for one in layers)
+        assert is_bundled == ("cluster" in inspect.signature(layers[-1]).parameters), name
+        assert not is_bundled or {"directory", "endpoint"} <= {one.name for one in command.params}, name
