@@ -127,17 +127,6 @@ def refused_as(code: str, new_code: str, message: str = "") -> Iterator[None]:
         raise Refused(new_code, message or error.message) from error
 
 
-@contextmanager
-def with_advice(code: str, advice: str) -> Iterator[None]:
-    """Append advice to the message of a refusal with `code`."""
-    try:
-        yield
-    except Refused as error:
-        if error.code != code:
-            raise
-        raise Refused(code, f"{error.message}; {advice}", detail=error.detail) from None
-
-
 def from_wire(wire: WireError) -> TrilithError:
     """The exception of a received error frame."""
     kind = _KINDS[wire.kind]

@@ -14,7 +14,7 @@ from api.client.http import Client
 from api.client.progress import shown
 from api.client.value_warnings import target_warning
 from api.native.jobs_schema import RenameOrder
-from cluster.errors import Refused, suppress_refused, with_advice
+from cluster.errors import Refused, suppress_refused
 
 
 @click.command()
@@ -50,7 +50,7 @@ def mv(
         raise click.UsageError(f"{source!r} names a folder; add --recursive")
     with cluster.client() as client:
         order = RenameOrder(names.as_folder(old.key), names.as_folder(new.key), new.bucket, overwrite)
-        with with_advice("KeyExists", "--overwrite replaces it"):
+        try:
             if not recursive:
                 if old == (new := names.target_for(new, old.key)):
                     raise click.UsageError(f"{shown(str(old))} has that name already")
@@ -59,6 +59,10 @@ def mv(
                 print_plan(client, old.bucket, order, as_json=as_json)
             else:
                 finish(client, start(client, old.bucket, order), waits=not no_wait, as_json=as_json)
+        except Refused as error:
+            if error.code != "KeyExists":
+                raise
+            raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
 def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
