@@ -39,7 +39,7 @@ MOMENTS = (
     (r"rename.*moved-to-trilith", -1),
     (r"os.remove.*/bulk/.*xl\.meta", -30, POWER_CUT),
     ("PUT /bulk/", 25),
-    (r"PUT /bulk\?", 1),
+    (r"rename.*moved-to-trilith", 2),
     ("PUT /locked/", 4),
     (r"POST /plain/parts\?uploadId", 1),
     (r"os.remove.*/plain/nest/xl\.meta", -1),

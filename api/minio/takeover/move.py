@@ -19,7 +19,7 @@ from api.minio.server.ranges import expand_ranges
 from api.minio.takeover.plan import Space
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused
-from cluster.limits import GIB, KIB, MIB
+from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.text import human_bytes
 
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
@@ -115,7 +115,8 @@ class Move(Mover):
 
     def _measure_room(self) -> int:
         """The size of the next batch. Half of the room is left for the metadata, and for errors of the estimate."""
-        return min(self._content_that_fits() // 2, _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES)
+        most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES
+        return max(CHUNK_BYTES, min(self._content_that_fits() // 2, most))
 
     def _require_freed(self, free_before: int, size: int) -> None:
         """Raises Refused (NothingFreed) if a removal frees no space, and the rest does not fit as a copy."""

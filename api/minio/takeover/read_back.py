@@ -106,14 +106,15 @@ async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) ->
 
 async def _wait_for_metadata(meta: MetaClient, failed_drives: int) -> None:
     """Wait until the members have all commands so far. A single member's mirror on another drive must have them too."""
-    members = await meta.status()
+    began, members = trio.current_time(), await meta.status()
     commit, behind = max(one.commit for one in members), []
     with trio.move_on_after(_MEMBERS_S):
         while True:
             behind = [one.name for one in members if one.applied < commit]
             mirror = members[0].mirror if len(members) == 1 else None
-            if mirror and not mirror.shares_drive and mirror.state != "none" and mirror.last_index < commit:
-                behind.append("the mirror of the metadata")
+            if mirror and not mirror.shares_drive and mirror.state not in ("none", "off"):
+                is_behind = mirror.state != "current" or mirror.behind_s > trio.current_time() - began
+                behind += ["the mirror of the metadata"] * is_behind
             if len(behind) <= failed_drives:
                 return
             await trio.sleep(_POLL_S)

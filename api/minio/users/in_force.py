@@ -1,7 +1,7 @@
 """Separates the records of users that a running MinIO obeys from those that it only keeps. Pure.
 
 With LDAP, MinIO gives its own users, their groups and their keys no right, but keeps them on its drives and in its
-export. Neither says whether MinIO uses LDAP.
+export. Neither says whether MinIO uses LDAP. MinIO 2024-02 still obeys these records, and 2024-12 does not.
 """
 
 import re
@@ -13,7 +13,7 @@ from api.access.policies.minio import has_deny
 from api.minio.config.variables import Variables
 from api.minio.users.export import Export
 
-_IDLE = "MinIO refuses it too, because MinIO uses LDAP"
+_IDLE = "it is left out, because MinIO uses LDAP, and then refuses it too (except in releases up to early 2024)"
 _UNKNOWN = (
     "MinIO has records of LDAP, and refuses its own users while it uses LDAP; if it does not use LDAP, set "
     "MINIO_IDENTITY_LDAP_ENABLE=off and import again"
