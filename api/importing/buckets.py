@@ -272,7 +272,7 @@ class Import:
         batches.flush()
         self.workers.wait()
         altered = total.altered + count.altered
-        total.add(self._count(inventory) if is_changed or self.mover else count)
+        total.add(self._count(inventory) if is_changed else count)
         report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
             report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")

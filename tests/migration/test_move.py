@@ -160,3 +160,24 @@ def test_a_running_minio_is_noticed_and_what_cannot_be_carried_over_stays(tmp_pa
     (tmp_path / ".minio.sys/format.json.minio").rename(tmp_path / ".minio.sys/format.json")
     with start([program("minio")]) as old:
         assert old.ready().must("GET", "/files/described").headers["x-minio-meta-kind"] == "own"
+
+
+@pytest.mark.parametrize(("count", "options"), [(2, ()), (4, ("--copies=3",))])
+def test_an_unfinished_copy_goes_on_as_a_move_and_a_drive_may_fail(tmp_path, count, options):
+    folders = [tmp_path / f"d{number}" for number in range(count)]
+    with Service([program("minio")], folders, VARIABLES | ENCODING) as old:
+        keys = fill(old.ready())
+        facts = read_facts(old.store, keys)
+    for pattern, variables in (("PUT /plain/", {}), ("os.remove.*/plain/", MOVE)):
+        command = [sys.executable, "-m", "tests.migration.killed", pattern, "3"]
+        with Service(command, folders, VARIABLES | ENCODING | variables, "--apis=1", *options) as new:
+            try:
+                block_until(lambda: FROZEN in new.said or new.process.poll() is not None)
+                assert FROZEN in new.said
+            finally:
+                kill_all(new.process.pid)
+    if count == 4:
+        shutil.rmtree(folders[0])
+    with Service(TRILITH, folders, VARIABLES | ENCODING, "--apis=1", *options) as new:
+        assert differences(facts, read_facts(new.ready(), keys)) == {}, new.said
+    assert {one.name for one in folders[-1].iterdir()} == {".minio.sys", ".trilith"}

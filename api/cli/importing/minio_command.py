@@ -127,7 +127,7 @@ def _name_config(volume: Volume) -> list[str]:
 def _end_with_takeover(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
     """Print the plan of a takeover. Exits with INCOMPLETE if it does not fit, or would lose something."""
     refuse_partial_volume(given)
-    takeover = TakeoverPlan.of(examine(volume), [one / INNER_NAME for one in given], None, moves=wants_move())
+    takeover = TakeoverPlan.of(examine(volume), [one / INNER_NAME for one in given], None, moves=bool(wants_move()))
     if not as_json:
         click.echo(section(takeover.title, takeover.describe()))
     plan = replace(plan, lack_of_space=takeover.lack_of_space())

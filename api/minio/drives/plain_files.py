@@ -63,8 +63,8 @@ class PlainFiles:
         return StoredKey(name, [version] if version else [])
 
     def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
-        """The files of a key, and no data folders. For a key that is an empty folder, this names a file that the
-        folder lacks, because the empty parents of each file are removed."""
+        """The files of a key, and no data folders. A key that is an empty folder has no file. It gets a made-up name
+        inside the folder, because a removal also removes the empty folders above each name."""
         path = f"{bucket}/{key.name}"
         return [f"{path}absent" if path.endswith("/") else path, f"{SYSTEM}/buckets/{path.rstrip('/')}/fs.json"], []
 

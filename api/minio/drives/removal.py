@@ -10,21 +10,26 @@ data folders without their key. The next start therefore repeats the removals of
 import contextlib
 import os
 import shutil
+import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from api.minio.drives.files import ABSENT, SYSTEM, Drive
-from api.minio.drives.layout import CLOSED, FORMAT_FILE, ORIGINAL_FORMAT_FILE
+from api.minio.drives.layout import CLOSED, FORMAT_FILE, ORIGINAL_FORMAT_FILE, Layout
 from cluster.disk import Disk, write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.local.takeover import JOURNAL_FILE
 
+_NOTICED_S = 2.0
+"""A running MinIO reads its `format.json` again after one second."""
+
 
 class Journal(msgspec.Struct, frozen=True):
-    """The state of a move. The `files` and the `trees` of the newest batch are paths below each drive. The counts
-    include that batch: `versions` and `bytes` are moved, and `lost` counts the versions by what their copies lack."""
+    """The state of a move. The `files` and the `trees` are the paths below each drive that are being removed. The
+    counts include those: `versions` and `bytes` are moved, and `lost` counts the versions by what their copies lack."""
 
     files: list[str] = []
     trees: list[str] = []
@@ -33,31 +38,41 @@ class Journal(msgspec.Struct, frozen=True):
     lost: dict[str, int] = {}
 
 
+def is_closed(drive: Path) -> bool:
+    """Whether MinIO refuses the drive. Raises OSError."""
+    return (drive / FORMAT_FILE).read_bytes() == CLOSED
+
+
 def close_drives(drives: Iterable[Path]) -> None:
-    """Make MinIO refuse the drives. Raises OSError."""
-    for drive in drives:
-        if (content := (drive / FORMAT_FILE).read_bytes()) != CLOSED:
-            write_file(drive / ORIGINAL_FORMAT_FILE, content)
-            facts = (drive / FORMAT_FILE).stat()
-            with contextlib.suppress(PermissionError):
-                os.chown(drive / ORIGINAL_FORMAT_FILE, facts.st_uid, facts.st_gid)
-            write_file(drive / FORMAT_FILE, CLOSED)
+    """Make MinIO refuse the drives, and wait until a running MinIO has noticed that. Raises OSError."""
+    still_open = [drive for drive in drives if not is_closed(drive)]
+    for drive in still_open:
+        write_file(drive / ORIGINAL_FORMAT_FILE, (drive / FORMAT_FILE).read_bytes())
+        facts = (drive / FORMAT_FILE).stat()
+        with contextlib.suppress(PermissionError):
+            os.chown(drive / ORIGINAL_FORMAT_FILE, facts.st_uid, facts.st_gid)
+        write_file(drive / FORMAT_FILE, CLOSED)
+    time.sleep(_NOTICED_S if still_open else 0)
 
 
 def open_drives(drives: Iterable[Path]) -> None:
     """Undo `close_drives`. Raises OSError."""
     for drive in drives:
-        with contextlib.suppress(*ABSENT):
-            if (drive / FORMAT_FILE).read_bytes() == CLOSED:
-                (drive / ORIGINAL_FORMAT_FILE).replace(drive / FORMAT_FILE)
-                Disk().sync_directory(drive / SYSTEM)
+        if is_closed(drive):
+            (drive / ORIGINAL_FORMAT_FILE).replace(drive / FORMAT_FILE)
+            Disk().sync_directory(drive / SYSTEM)
 
 
 def remove_batch(drives: Sequence[Path], journal: Journal) -> None:
-    """Record a batch on each drive, and then remove its files for good. Raises OSError."""
+    """Record a batch on each drive, remove its files for good, and record that. Raises OSError."""
+    _record(drives, journal)
+    _remove(drives, journal)
+    _record(drives, replace(journal, files=[], trees=[]))
+
+
+def _record(drives: Sequence[Path], journal: Journal) -> None:
     for drive in drives:
         write_file(drive / JOURNAL_FILE, msgspec.json.encode(journal), 0o600)
-    _remove(drives, journal)
 
 
 def finish_removal(drives: Sequence[Path]) -> Journal | None:
@@ -73,8 +88,10 @@ def finish_removal(drives: Sequence[Path]) -> Journal | None:
     if damaged and not journals:
         advice = "Replace its content with {} to go on; the keys of the last batch may then be reported as losses"
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
-    for journal in {one.versions: one for one in journals}.values():  # a kill can leave two batches on the drives
-        _remove(drives, journal)
+    # MinIO may have written the same keys again if somebody has opened a drive.
+    if all(is_closed(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
+        for journal in {one.versions: one for one in journals if one.files}.values():
+            _remove(drives, journal)
     return max(journals, key=lambda one: one.versions, default=None)
 
 
@@ -103,21 +120,18 @@ def _remove_empty_parents(drive: Drive, path: str) -> None:
                 os.rmdir(drive.whole_path(path))
 
 
-def buckets_with_files(drives: Iterable[Path], buckets: Sequence[str]) -> list[str]:
-    """The buckets whose folders have something left on a drive, once their empty subfolders are removed."""
-    left = set()
-    for folder in (drive / bucket for drive in drives for bucket in buckets):
+def buckets_with_files(layout: Layout, buckets: Sequence[str]) -> list[str]:
+    """The buckets that have something left on a drive. In the layout of plain files, an empty folder is an object."""
+
+    def has_files(folder: Path) -> bool:
+        return any(files or (below and layout.format == "fs") for _, below, files in os.walk(folder))
+
+    return [bucket for bucket in buckets if any(has_files(drive / bucket) for drive in layout.folders)]
+
+
+def remove_empty_buckets(drives: Sequence[Path], buckets: Iterable[str]) -> None:
+    """Call this once the end of the move is recorded, because until then the folders say which buckets exist."""
+    for folder in (drive / bucket for bucket in buckets for drive in drives):
         for below, _, _ in os.walk(folder, topdown=False):
             with contextlib.suppress(OSError):
-                if below != str(folder):
-                    os.rmdir(below)
-                elif os.listdir(folder):
-                    left.add(folder.name)
-    return sorted(left)
-
-
-def remove_empty_buckets(drives: Iterable[Path], buckets: Sequence[str]) -> None:
-    """Call this once the end of the move is recorded, because until then the folders say which buckets exist."""
-    for folder in (drive / bucket for drive in drives for bucket in buckets):
-        with contextlib.suppress(OSError):
-            folder.rmdir()
+                os.rmdir(below)

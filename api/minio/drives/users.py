@@ -30,9 +30,12 @@ _FOLDER = "config/iam"
 _ALL_BYTES_MAX = 256 * MIB
 
 _ISSUED_AFTER = "siloParentRevocation"
-"""The claim of a key that has its user's `revokedBefore` at the time when the key was made."""
+"""A claim in a key's token. Its value is the `revokedBefore` that the key's user had when the key was made."""
 
-_CLAIMS = {"accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted", "exp", "tokenRevokeType"}
+_CLAIMS = {
+    *("accessKey", "parent", "exp", "tokenRevokeType"),
+    *("policy", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"),
+}
 """The claims in the keys of MinIO's own users."""
 
 
@@ -94,8 +97,9 @@ class _Revocations:
         self._deleted |= {holder} if record.deleted else set()
 
     def void(self, holder: str, granted_ns: int) -> bool:
-        """Whether what a holder such as `user ann` got at that time does not count."""
-        return holder in self._deleted or 0 < self._times.get(holder, 0) >= granted_ns
+        """Whether a grant to a holder such as `user ann` is void, because the holder was deleted after that grant."""
+        revoked_ns = self._times.get(holder, 0)
+        return holder in self._deleted or (revoked_ns != 0 and granted_ns <= revoked_ns)
 
 
 def plan_users(volume: Volume, default_root: str) -> UserPlan:

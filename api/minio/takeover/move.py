@@ -6,6 +6,7 @@
 """
 
 import contextlib
+import fcntl
 import os
 import time
 from collections import Counter
@@ -13,6 +14,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from api.importing.buckets import Compared, Mover
+from api.importing.listing import Version
+from api.minio.drives.layout import FORMAT_FILE
+from api.minio.drives.listed import listed
 from api.minio.drives.removal import Journal, close_drives, open_drives, remove_batch
 from api.minio.drives.volume import Volume
 from api.minio.server.ranges import expand_ranges
@@ -22,21 +26,25 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.text import human_bytes
 
+STOP_MINIO = "Stop MinIO, and start Trilith again"
+
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
 """The first batch is small, so that a file system that frees nothing is noticed early (chosen)."""
 
 _VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
-"""What a version counts in a batch besides its content, and the limit that keeps the journal small (chosen)."""
+"""The bytes that are added to each version's size for its metadata, and the most versions in a batch, which keeps the
+journal small (chosen)."""
 
-_CLOSING_S = 2.0
-"""A running MinIO reads its `format.json` again after one second."""
+_DISPENSABLE = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
+"""How the report begins the names of the features that a copy may lack although its original is removed. None of them
+is content, protects the object, or identifies a version."""
 
 _FREEING_S = 60.0
 """ZFS and Btrfs free the space of removed files some seconds later."""
 
 
 class Move(Mover):
-    """`journal` is None until the first files are removed. `expected_bytes` is the size of all versions on the drives.
+    """`journal` is None until `begin` has closed the drives. `expected_bytes` is the size of all their versions.
 
     `read_back` proves that keys of a bucket are safe. `require_unchanged` raises Refused if MinIO has run.
     """
@@ -85,7 +93,6 @@ class Move(Mover):
             return self.journal
         try:
             close_drives(self._drives)
-            time.sleep(_CLOSING_S)
             self._require_unchanged()
         except BaseException:
             open_drives(self._drives)
@@ -97,13 +104,15 @@ class Move(Mover):
     def _paths(self, bucket: str, copied: Compared) -> tuple[list[str], list[str]] | None:
         """The files and the data folders of a key. None if the drives have anything of it that is not copied."""
         stored = self._volume.drives.key(bucket, copied.key)
-        if [one.id for one in reversed(stored.versions)] != [one.version_id for one in copied.source]:
+        if not all(what.startswith(_DISPENSABLE) for what in copied.counted.lost):
             return None
         try:
             contents = [self._volume.object(bucket, copied.key, one) for one in stored.versions]
         except Corrupt:
             return None
-        if any(one and one.headers_left_out for one in contents):
+        present = [listed(copied.key, *pair) for pair in zip(stored.versions, contents, strict=True)]
+        is_same = [*map(_facts, reversed(present))] == [*map(_facts, copied.source)]
+        if not is_same or any(one and one.headers_left_out for one in contents):
             return None
         return self._volume.drives.paths(bucket, stored)
 
@@ -135,16 +144,30 @@ class Move(Mover):
         self._has_freed = True
 
 
-def running_minio(drives: Sequence[Path]) -> int | None:
-    """The id of a MinIO process whose command line names one of the drives. Processes in other containers are not
-    visible; closing the drives stops those from serving."""
+def _facts(version: Version) -> object:
+    """What differs after a client has overwritten a version. The listing of a plain file may lack the ETag."""
+    return version.version_id, version.modified, version.size
+
+
+def require_stopped(drives: Sequence[Path]) -> None:
+    """Raises Refused (MinioChanged) if a MinIO is seen to run on the drives. Processes in other containers are not
+    visible. Closing the drives stops those from serving, and the releases with plain files hold a lock."""
+    with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # the drive may have no locks
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused("MinioChanged", f"MinIO still runs on these folders. {STOP_MINIO}") from None
     for process in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-            if not Path(program).name.startswith(("minio", "silo")) or "server" not in words:
-                continue
-            for name in (name for word in filter(None, words) for name in expand_ranges(word)):
-                seen = process / (f"root{name}" if name.startswith("/") else f"cwd/{name}")
-                if seen.exists() and any(map(seen.samefile, drives)):
-                    return int(process.name)
-    return None
+        if _serves(process, drives):
+            raise Refused("MinioChanged", f"MinIO still runs on these folders, as process {process.name}. {STOP_MINIO}")
+
+
+def _serves(process: Path, drives: Sequence[Path]) -> bool:
+    """Whether a process is a MinIO whose command line names one of the drives."""
+    with contextlib.suppress(OSError, Refused):
+        program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+        if Path(program).name.startswith(("minio", "silo")) and "server" in words:
+            names = (name for word in filter(None, words) for name in expand_ranges(word))
+            seen = (process / (f"root{name}" if name.startswith("/") else f"cwd/{name}") for name in names)
+            return any(folder.exists() and any(map(folder.samefile, drives)) for folder in seen)
+    return False

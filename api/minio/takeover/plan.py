@@ -1,7 +1,7 @@
 """The plan of a takeover: how the copies are stored, and whether they fit.
 
-A copy needs room for all data beside the files of MinIO. A move needs room for what the data grows, and for a second
-copy of the largest key.
+A copy needs room for all data beside the files of MinIO. A move needs room for the amount by which the data
+grows, and for a second copy of the largest key.
 
 The plan also says what a takeover cannot carry over, and the one variable that accepts a loss.
 
@@ -15,7 +15,7 @@ import shutil
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Self
 
@@ -91,21 +91,23 @@ def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> S
     return Storage(parity + 1, (width - parity, parity))
 
 
-def wants_move() -> bool:
-    """Whether the variable asks for a move. Raises Refused (BadConfig) for an unknown value."""
+def wants_move() -> bool | None:
+    """Whether the variable asks for a move; None if it is not set. Raises Refused (BadConfig) for an unknown value."""
     if (kind := os.environ.get(KIND_VARIABLE, "").strip().lower()) not in ("", "copy", "move"):
         raise Refused("BadConfig", f"{KIND_VARIABLE} is {kind!r}; it must be copy or move")
-    return kind == "move"
+    return kind == "move" if kind else None
 
 
 @dataclass(frozen=True)
 class TakeoverPlan:
-    """`folders` are the cluster's folders, which need not exist. All methods raise OSError."""
+    """`folders` are the cluster's folders, which need not exist. With `has_copies` they have an unfinished copy, whose
+    space a move frees at once on MinIO's side. All methods raise OSError."""
 
     findings: Findings
     folders: Sequence[Path]
     storage: Storage
     moves: bool
+    has_copies: bool = False
 
     @classmethod
     def of(cls, findings: Findings, folders: Sequence[Path], copies: int | None, *, moves: bool) -> Self:
@@ -133,10 +135,11 @@ class TakeoverPlan:
         spaces, all_bytes = [], max(1, sum(one.total for one in usage.values()))
         for group in groups.values():
             total, _, free = usage[group[0]]
+            free += sum(map(_bytes_in, group)) if self.has_copies else 0
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
             for_small, for_large = share * small + len(group) * rows, share * large
-            if self.moves:  # what one kind of objects frees may come too late for the other kind
+            if self.moves:  # the small objects may need their space before the large ones free theirs, or vice versa
                 freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
                 for_small = max(0, for_small - freed_share * found.freed_small)
                 for_large = max(0, for_large - freed_share * found.freed_large)
@@ -196,6 +199,12 @@ class TakeoverPlan:
         yield f"time      about {human_seconds(found.seconds * (1 + self.moves) + 10)}; clients get 503 until then"
 
 
+@cache
+def _bytes_in(folder: Path) -> int:
+    files = (os.path.join(below, name) for below, _, names in os.walk(folder) for name in names)
+    return sum(os.lstat(file).st_blocks * 512 for file in files)
+
+
 def refuse_partial_volume(given: Iterable[Path]) -> None:
     """Raises Refused (FolderNotEmpty) if some of MinIO's objects are in a cluster that a takeover would not use."""
     for folder in given:
@@ -203,7 +212,8 @@ def refuse_partial_volume(given: Iterable[Path]) -> None:
             raise Refused(
                 "FolderNotEmpty",
                 f"a move has taken objects from {folder} into {INNER_NAME}, which is missing. Nothing was changed. Put "
-                f"{INNER_NAME} back into each folder. `trilith import minio` copies the rest into another cluster",
+                f"{INNER_NAME} back into each folder. `trilith import minio` copies the rest into another cluster. "
+                f"If you have restored all of MinIO's files from a backup, delete {JOURNAL_FILE} in each folder",
             )
         for hidden in hidden_clusters(folder):
             raise Refused(

@@ -29,8 +29,9 @@ last files of a chunk may arrive shortly after its commit (chosen)."""
 _MEMBERS_S, _POLL_S = 60.0, 0.05
 
 
-def read_back(config: Config, bucket: str, keys: Sequence[str], failed_drives: int) -> None:
-    """Return when all versions of these keys have their full redundancy, less one for each of the `failed_drives`.
+def read_back(config: Config, bucket: str, keys: Sequence[str], drives: Sequence[bool]) -> None:
+    """Return when all versions of these keys have all the redundancy that the drives allow. `drives` says for each
+    drive whether it works.
 
     Raises Unavailable (NotRedundant) if that is not reached, Corrupt (Unreadable) if a chunk is not recorded, and the
     errors of the metadata client.
@@ -40,8 +41,8 @@ def read_back(config: Config, bucket: str, keys: Sequence[str], failed_drives: i
         async with connected(config) as (meta, nodes):
             try:
                 admin = Admin(config, meta, nodes)
-                await _make_whole(admin, await _chunks_of(admin, bucket, keys), failed_drives)
-                await _wait_for_metadata(meta, failed_drives)
+                await _make_whole(admin, await _chunks_of(admin, bucket, keys), sum(drives))
+                await _wait_for_metadata(meta, drives)
             except TrilithError as error:  # the nursery would wrap it in a group
                 return error
         return None
@@ -67,11 +68,11 @@ async def _chunks_of(admin: Admin, bucket: str, keys: Sequence[str]) -> set[Plac
     return places
 
 
-async def _make_whole(admin: Admin, places: set[Place], failed_drives: int) -> None:
+async def _make_whole(admin: Admin, places: set[Place], working_drives: int) -> None:
     repair = Repair(admin.meta.client, admin.config.timings)
     for number in range(_ROUNDS):
         short = [one for scheme, ids in batches(places) for one in await _verified(admin, scheme, ids)]
-        short = [one for one in short if one.confirmed().lacking > failed_drives or one.confirmed().state == "lost"]
+        short = [one for one in short if _is_short(one, working_drives)]
         if not (places := {one.chunk.place for one in short}):
             return
         if number:
@@ -80,6 +81,11 @@ async def _make_whole(admin: Admin, places: set[Place], failed_drives: int) -> N
     down = "".join(f"; {name} does not respond" for name in admin.nodes.not_up())
     message = f"{len(places):,} new chunks lack a replica or fragment{down}. MinIO's files of those objects are kept"
     raise Unavailable("NotRedundant", message)
+
+
+def _is_short(one: Located, working_drives: int) -> bool:
+    found = one.confirmed()
+    return found.state == "lost" or found.lacking > max(0, one.chunk.scheme.disks - working_drives)
 
 
 async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[Located]:
@@ -104,18 +110,19 @@ async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) ->
     return [Located.of(chunk, intact) for chunk in chunks]
 
 
-async def _wait_for_metadata(meta: MetaClient, failed_drives: int) -> None:
+async def _wait_for_metadata(meta: MetaClient, drives: Sequence[bool]) -> None:
     """Wait until the members have all commands so far. A single member's mirror on another drive must have them too."""
     began, members = trio.current_time(), await meta.status()
     commit, behind = max(one.commit for one in members), []
     with trio.move_on_after(_MEMBERS_S):
         while True:
-            behind = [one.name for one in members if one.applied < commit]
-            mirror = members[0].mirror if len(members) == 1 else None
+            failed = [one for one in members if one.role == "unreachable" or one.refusal][: drives.count(False)]
+            behind = [one.name for one in members if one.applied < commit and one not in failed]
+            mirror = members[0].mirror if len(members) == 1 and sum(drives) > 1 else None
             if mirror and not mirror.shares_drive and mirror.state not in ("none", "off"):
                 is_behind = mirror.state != "current" or mirror.behind_s > trio.current_time() - began
                 behind += ["the mirror of the metadata"] * is_behind
-            if len(behind) <= failed_drives:
+            if not behind:
                 return
             await trio.sleep(_POLL_S)
             members = await meta.status()

@@ -64,7 +64,7 @@ from api.minio.drives.whole import Outcome, import_surveyed
 from api.minio.server.steps import store_targets
 from api.minio.takeover.child import forked
 from api.minio.takeover.findings import Findings, examine
-from api.minio.takeover.move import Move, running_minio
+from api.minio.takeover.move import STOP_MINIO, Move, require_stopped
 from api.minio.takeover.plan import (
     TakeoverPlan,
     describe_losses,
@@ -95,7 +95,6 @@ from cluster.local.takeover import (
 )
 from cluster.ports import join_listen
 from cluster.text import human_bytes, plural
-from cluster.work_folder import INNER_NAME
 
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
@@ -103,7 +102,6 @@ _RETRIES, _RETRY_S = 5, 10.0  # chosen: a pause outlasts an election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _AGAIN_S = 5
-_STOP_MINIO = "Stop MinIO, and start Trilith again"
 
 
 class _Copied(Refused):
@@ -159,7 +157,7 @@ class Takeover:
         refuse_partial_volume(self.given)
         for path in self.spec.folders:
             require_rights(path)
-        moves = wants_move()
+        moves = bool(wants_move())
         planned = self._approved(TakeoverPlan.of(self._findings, self.spec.folders, self.spec.copies, moves=moves))
         state = TakeoverConfig(fingerprint=self._survey.fingerprint, moves=moves)
         return {"coded": planned.storage.coded, "limits": planned.limits, "takeover": state}
@@ -173,22 +171,24 @@ class Takeover:
         planned.require_space()
         require_accepted(found.losses)
         if planned.moves:
-            self._require_stopped()
+            require_stopped(self._volume.layout.folders)
         return planned
 
     def _fill(self, folders: FolderSet, state: TakeoverConfig) -> None:
-        drives = self._volume.layout.folders
+        drives, asks_move = self._volume.layout.folders, wants_move()
         if (earlier := finish_removal(drives)) is None:
             open_drives(drives)
             self._require_same(self._survey.fingerprint, state)
         else:
+            require_stopped(drives)
             close_drives(drives)
             say(f"continuing the move after {plural(earlier.versions, 'version')} with {human_bytes(earlier.bytes)}")
         planned = TakeoverPlan.of(self._findings, self.spec.folders, self.spec.copies, moves=True)
-        if not state.moves and (earlier or wants_move()):  # an unfinished copy goes on as a move
-            if not earlier:
-                self._approved(planned)
-            _record(folders, state := replace(state, moves=True))
+        moves = earlier is not None or (state.moves if asks_move is None else asks_move)
+        if moves != state.moves:  # the user may choose again until the first removal
+            if moves and earlier is None:
+                self._approved(dataclasses.replace(planned, has_copies=True))
+            _record(folders, state := replace(state, moves=moves))
         values = {key: value for key, value in self._findings.settings.items() if key != _AUTO_ENCRYPTION}
         config = change_settings(load(folders.base / FILE_NAME), values, write=True)
         write_stored(config, self._findings.stored)
@@ -206,7 +206,7 @@ class Takeover:
         self._finish(folders, replace(state, stamps=self._stamps), outcome)
 
     def _read_back(self, folders: FolderSet, bucket: str, keys: Sequence[str]) -> None:
-        read_back(load(folders.base / FILE_NAME), bucket, keys, sum(bool(one.problem) for one in folders.own))
+        read_back(load(folders.base / FILE_NAME), bucket, keys, [not one.problem for one in folders.own])
 
     def _require_unchanged(self, state: TakeoverConfig) -> None:
         """Raises Refused (MinioChanged) if MinIO has changed its data since the survey, or still runs."""
@@ -214,13 +214,9 @@ class Takeover:
         if state_of_files(self.given) != self._files:
             self._require_same(fingerprint(Volume(self.given, self.variables)), state)
         if not {*stamps_of(self.given)} <= {*self._stamps}:
-            raise Refused("MinioChanged", f"MinIO still runs on these folders. {_STOP_MINIO}")
+            raise Refused("MinioChanged", f"MinIO still runs on these folders. {STOP_MINIO}")
         if state.moves:
-            self._require_stopped()
-
-    def _require_stopped(self) -> None:
-        if pid := running_minio(self._volume.layout.folders):
-            raise Refused("MinioChanged", f"MinIO still runs on these folders, as process {pid}. {_STOP_MINIO}")
+            require_stopped(self._volume.layout.folders)
 
     def _run_privately(self, folders: FolderSet) -> Outcome:
         private = replace(self.spec, listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)
@@ -280,9 +276,6 @@ class Takeover:
                 root=access.access_key,
                 before_objects=self._before_objects,
             )
-        if (missing := self._earlier.versions - report.count.surplus) > 0:
-            reason = f"{missing:,} versions that an earlier start has moved are missing in {INNER_NAME}"
-            outcome.losses.add("moved versions", reason)
         with S3Client(access) as client:
             for bucket in found.buckets:
                 with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
@@ -309,8 +302,8 @@ class Takeover:
         for one in (one for one in folders.own if text and not one.problem):
             write_file(one.path / REPORT_FILE, f"{text}\n".encode(), 0o600)
         names = tuple(name.encode(errors="replace").decode() for name in [*losses.first][:_NAMES_MAX])
-        drives, surveyed = self._volume.layout.folders, [one.name for one in self._survey.buckets]
-        buckets = buckets_with_files(drives, surveyed) if state.moves else surveyed
+        layout, surveyed = self._volume.layout, [one.name for one in self._survey.buckets]
+        buckets = buckets_with_files(layout, surveyed) if state.moves else surveyed
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         state = replace(
             state,
@@ -324,7 +317,7 @@ class Takeover:
             shutil.rmtree(one.path / RECORD_NAME, ignore_errors=True)
         left = "MinIO's files are unchanged, and `trilith status` names them"
         if state.moves:
-            remove_empty_buckets(drives, surveyed)
+            remove_empty_buckets(layout.folders, {*surveyed} - {*buckets})
             left = f"what was not moved stays in {', '.join([MINIO_NAME, *buckets])}"
         say(f"the takeover is finished; {left}")
 

@@ -190,6 +190,8 @@ class UserPlan:
         self.keys[name] = PlannedKey(user, fields, key.status in ("on", "enabled"), of_root)
 
     def _plan_groups(self) -> None:
+        for name in self._unreadable("group "):
+            self.losses[f"group {name}"] += "; if it is disabled in MinIO, its members have more rights without it"
         for name, group in self.export.groups.items():
             if group.revoked_before and group.members:
                 self.notes[f"members of group {name}"] = _STALE_IN_SILO

@@ -14,7 +14,8 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=["four-drives", "plain files"])
-def drives(request, tmp_path):
+def drives(request, tmp_path, monkeypatch):
+    monkeypatch.setattr("api.minio.drives.removal._NOTICED_S", 0)
     if request.param == "four-drives":
         return unpack(request.param, tmp_path)
     drive = write_plain_files(tmp_path)
@@ -44,11 +45,21 @@ def test_a_key_that_a_kill_has_left_on_some_drives_is_no_loss(drives):
     before = names(drives)
     assert finish_removal(drives) is None
     first, second = journal_for(drives, "parts", 1), journal_for(drives, "a", 2)
+    close_drives(drives)
     remove_batch(drives[1:], first)
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(second if drives[1:] else first))
     assert finish_removal(drives).versions == (2 if drives[1:] else 1)
     assert before - names(drives) == ({"a", "parts"} if drives[1:] else {"parts"})
     assert not survey(Volume(drives, VARIABLES)).losses.count
+
+
+def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
+    before, journal = names(drives), journal_for(drives, "a", 1)
+    (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(journal))
+    assert (finish_removal(drives), names(drives)) == (journal, before)
+    close_drives(drives)
+    remove_batch(drives, journal)
+    assert finish_removal(drives) == Journal(versions=1)
 
 
 def test_closed_drives_can_be_read_and_opened_again(drives):
