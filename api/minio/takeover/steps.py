@@ -206,7 +206,8 @@ class Takeover:
         self._finish(folders, replace(state, stamps=self._stamps), outcome)
 
     def _read_back(self, folders: FolderSet, bucket: str, keys: Sequence[str]) -> None:
-        read_back(load(folders.base / FILE_NAME), bucket, keys, [not one.problem for one in folders.own])
+        working = [one in folders.own and not one.problem for one in folders.folders]
+        read_back(load(folders.base / FILE_NAME), bucket, keys, working)
 
     def _require_unchanged(self, state: TakeoverConfig) -> None:
         """Raises Refused (MinioChanged) if MinIO has changed its data since the survey, or still runs."""
@@ -370,16 +371,19 @@ def closed_ports(listens: Iterable[str], certificate: tuple[str, str] | None) ->
     with mmap.mmap(-1, 1) as percent, ExitStack() as running:
         with ExitStack() as bound:
             sockets = [bound.enter_context(bind(listen, shared=False)) for listen in listens]
-            running.enter_context(forked(partial(trio.run, _serve, sockets, tls, percent)))
+            running.enter_context(forked(partial(_serve, sockets, tls, percent)))
         yield partial(percent.__setitem__, 0)
 
 
-async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
+def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
     def reason() -> str:
         return f"Trilith is taking over the data of MinIO, and serves afterwards; {percent[0]} % are copied"
 
-    for number in (signal.SIGINT, signal.SIGTERM):
+    async def serve() -> None:
+        async with trio.open_nursery() as nursery:
+            for one in sockets:
+                nursery.start_soon(serve_waiting, one, reason, _AGAIN_S, tls)
+
+    for number in (signal.SIGINT, signal.SIGTERM):  # the parent's handlers would raise inside trio
         signal.signal(number, signal.SIG_DFL)
-    async with trio.open_nursery() as nursery:
-        for one in sockets:
-            nursery.start_soon(serve_waiting, one, reason, _AGAIN_S, tls)
+    trio.run(serve)

@@ -46,7 +46,8 @@ def test_a_key_that_a_kill_has_left_on_some_drives_is_no_loss(drives):
     assert finish_removal(drives) is None
     first, second = journal_for(drives, "parts", 1), journal_for(drives, "a", 2)
     close_drives(drives)
-    remove_batch(drives[1:], first)
+    for drive in drives[1:]:
+        (drive / JOURNAL_FILE).write_bytes(msgspec.json.encode(first))
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(second if drives[1:] else first))
     assert finish_removal(drives).versions == (2 if drives[1:] else 1)
     assert before - names(drives) == ({"a", "parts"} if drives[1:] else {"parts"})
