@@ -179,7 +179,7 @@ def _print_pages(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, l
             prefixes += page.prefixes
             continue
         for prefix in page.prefixes:
-            click.echo(f"{'':<{58 if versions else 40}}{_class_column(None, long=long)}{shown(prefix)}")
+            click.echo(f"{'':<{78 if versions else 40}}{_class_column(None, long=long)}{shown(prefix)}")
         for entry in found:
             size, version = str(entry.size), ""
             if isinstance(entry, VersionEntry):
