@@ -263,17 +263,30 @@ def _with_schedule(
         raise
 
 
+class _Saving(Watcher):
+    """Shows the progress of saving the metadata, and counts it as steps of the run."""
+
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+
+    def step(self, what: str, total: int | None) -> None:
+        self._destination.progress.start(f"metadata: {what}", total)
+
+    def moved(self, count: int) -> None:
+        self._destination.progress.add(count)
+        self._destination.advance()
+
+
 def _write_state(
     cluster: Connection, destination: Destination, record: RecordedRun, mending: Mending, *, read: bool
 ) -> Run:
     """Write all of a run but its manifest."""
     name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
     destination.write_former_keys()
-    destination.progress.start("saving the metadata", None)
-    manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=Watcher())
+    manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=_Saving(destination))
     catalog = Catalog(destination, writes=True)
     mending.read_packs(catalog, manifest.state_time_ms, everything=read)
-    with open_rows(file) as rows:
+    with open_rows(file, destination.advance) as rows:
         chunks = total = 0
         for _, size in referenced(rows):
             chunks, total = chunks + 1, total + size

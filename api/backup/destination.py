@@ -92,7 +92,7 @@ class Destination:
     that read raise Corrupt (BackupDamaged) and Refused (NoClusterKey, BackupFormat); all raise the store's errors.
 
     `damaged` describes each file that was found damaged, and some of these files were `rewritten` since. `lacks_key`
-    says that a blob has needed an unknown key. `steps` counts reads and writes.
+    says that a blob has needed an unknown key. `steps` counts reads, writes and calls of `advance`.
     """
 
     def __init__(self, name: str, store: Store, scratch: Path, *given: ClusterKeys, progress: Meter) -> None:
@@ -109,6 +109,10 @@ class Destination:
         self.steps = 0
         self.key_files: set[str] = set()
         self._read_former_keys()
+
+    def advance(self) -> None:
+        """Count a step of work that needs no file of the destination."""
+        self.steps += 1
 
     # ---- files
 

@@ -133,7 +133,7 @@ class Mending:
     def _described(self, run: Run, catalog: Catalog, missing: SortedRecords | None) -> Run:
         """The manifest of the run whose metadata was fetched. Its ids are written anew unless `missing` is known."""
         destination = self._destination
-        with open_rows(destination.scratch / "metadata") as rows:
+        with open_rows(destination.scratch / "metadata", destination.advance) as rows:
             if missing is None:
                 parts = destination.write_chunk_ids(run.name, (chunk_id for chunk_id, _ in referenced(rows)))
                 chunks, size = sum(1 for _ in referenced(rows)), sum(size for _, size in referenced(rows))

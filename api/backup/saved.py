@@ -1,7 +1,7 @@
 """Reads the chunks, and the objects that reference them, from the rows of a backup file."""
 
 import heapq
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import groupby, islice
 from pathlib import Path
@@ -23,9 +23,17 @@ NAMED_MAX = 1000
 
 
 @contextmanager
-def open_rows(file: Path) -> Iterator[Reader]:
+def open_rows(file: Path, on_row: Callable[[], object] = int) -> Iterator[Reader]:
+    """`on_row` is called for each row of a scan, because a scan of a large database takes hours."""
+
+    class Watched(LmdbReader):
+        def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+            for row in super().scan(start, stop):
+                on_row()
+                yield row
+
     with open_snapshot(file) as txn:
-        yield LmdbReader(txn)
+        yield Watched(txn)
 
 
 def referenced(rows: Reader) -> Iterator[tuple[bytes, int]]:

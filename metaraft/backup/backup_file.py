@@ -49,6 +49,7 @@ _SETUP_END = struct.Struct(">I8s")
 _LMDB_META = struct.Struct("=48xI92xQ")  # the page size and the last page (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
+_ROWS_PER_ADVANCE = 10_000
 _PIECE_BYTES = 4 * MIB
 
 type OnBytes = Callable[[int], object]
@@ -173,9 +174,10 @@ def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callabl
         raise _damaged(file, f"its BLAKE3 is {hasher.hexdigest()}, not {manifest.blake3}")
 
 
-def finish(file: Path, snapshot: SnapshotInfo, version: str) -> Manifest:
-    """Append the footer to the already hashed snapshot in `file`, and sync the file. Blocking. Raises as `verify`."""
-    found, _ = describe(file, snapshot.size, version)
+def finish(file: Path, snapshot: SnapshotInfo, version: str, advanced: Callable[[], object] = int) -> Manifest:
+    """Verify the rows of the already hashed snapshot in `file`, append the footer, and sync the file. Blocking. Raises
+    the errors of `describe`, and Corrupt (SnapshotDamaged) if the rows end at another entry than the snapshot."""
+    found, _ = describe(file, snapshot.size, version, advanced)
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
         raise _damaged(file, f"it ends at entry {found.index} of term {found.term}, not at {snapshot.index}")
     manifest = msgspec.structs.replace(found, blake3=snapshot.blake3)
@@ -187,14 +189,16 @@ def finish(file: Path, snapshot: SnapshotInfo, version: str) -> Manifest:
     return manifest
 
 
-def describe(file: Path, size: int, version: str) -> tuple[Manifest, Contents]:
-    """Verify the rows of the database in the first `size` bytes of a file. The manifest has no BLAKE3 yet. Blocking.
-    Raises Corrupt (RowRot, StoreRot, SetHashWrong), Refused (WrongStore)."""
+def describe(file: Path, size: int, version: str, advanced: Callable[[], object] = int) -> tuple[Manifest, Contents]:
+    """Verify the rows of the database in the first `size` bytes of a file, and call `advanced` now and then. The
+    manifest has no BLAKE3 yet. Blocking. Raises Corrupt (RowRot, StoreRot, SetHashWrong), Refused (WrongStore)."""
     kinds: Counter[int] = Counter()
     access_keys: list[AccessKey] = []
 
     def visit(kind: int, value: bytes) -> None:
         kinds[kind] += 1
+        if kinds[kind] % _ROWS_PER_ADVANCE == 1:
+            advanced()
         if kind == Kind.ACCESS_KEY:
             access_keys.append(_decode_key(value))
 

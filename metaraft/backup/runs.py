@@ -20,7 +20,7 @@ REPORT_S = 5.0
 """Interval between the reports of a run (chosen)."""
 
 STALLED_S = 4 * 3600.0
-"""A full run fails after this long without a step (chosen: saving the metadata is one step, and may take hours)."""
+"""A full run fails after this long without a step (chosen: a slow destination may need long for one request)."""
 
 WAIT_S = 600.0
 """How long a run waits for another run to the same destination (chosen)."""

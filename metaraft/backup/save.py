@@ -64,7 +64,7 @@ class Watcher:
         """A step begins. `total` is its number of bytes, if that is known."""
 
     def moved(self, count: int) -> None:
-        """The current step has processed `count` more bytes."""
+        """The current step has advanced by `count` bytes. A step that does not count bytes passes 0."""
 
     def passed_over(self, member: str, error: TrilithError) -> None:
         """A member could not send a snapshot."""
@@ -188,7 +188,7 @@ class _Save:
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
             raise damaged(self.partial, f"it ends at entry {snapshot.index} of cluster {snapshot.cluster_id}")
         self.watcher.step("checking rows", None)
-        manifest = finish(self.partial, snapshot, __version__)
+        manifest = finish(self.partial, snapshot, __version__, lambda: self.watcher.moved(0))
         self.watcher.step("verifying", manifest.size)
         if read_manifest(self.partial) != manifest:
             raise damaged(self.partial, "its footer is not what was written")
@@ -224,8 +224,9 @@ async def fetch(
 async def _receive_info(stream: TransferStream, name: str, moved: Callable[[int], object]) -> SnapshotInfo:
     seen = 0
     while (size := RECORD.unpack(await _receive(stream, RECORD.size))[0]) != COPIED:
-        moved(max(0, size - seen))
-        seen = max(seen, size)
+        if size > seen:
+            moved(size - seen)
+            seen = size
     (length,) = RECORD.unpack(await _receive(stream, RECORD.size))
     if length > _COPIED_BYTES_MAX:
         raise Corrupt("CopyDamaged", f"{name} describes its snapshot in {length} bytes")

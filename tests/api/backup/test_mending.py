@@ -9,8 +9,10 @@ import trio
 
 from api.backup import add, catalog, mending, mounts
 from api.backup.catalog import Catalog
+from api.backup.destination import Destination
 from api.backup.fill import fill_from
 from api.backup.opening import open_destination
+from api.backup.saved import referenced
 from api.backup.stores import FolderStore
 from api.client.s3 import S3Client
 from api.client.s3_writes import lock_in, put_document
@@ -18,7 +20,7 @@ from api.s3.formats.locks import write_configuration
 from cluster.errors import Refused, Unavailable
 from cluster.identity import write_cluster_keys
 from cluster.sealing import ClusterKeys, FormerKey
-from metaraft.backup import runs
+from metaraft.backup import runs, save
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup, SetBackupSchedule, StartBackup
 from metaraft.protocol.locks import DAY_MS, BucketLock, DefaultRetention
@@ -174,6 +176,29 @@ async def test_a_run_waits_for_a_living_run_and_replaces_a_killed_one(tmp_path, 
         with pytest.raises(Unavailable):
             await runs.record_run(meta, str(tmp_path), lambda _run: trio.Event().wait(), full=True)
         assert (await site.record()).failed.code == "BackupStalled"
+
+
+@pytest.mark.exhaustive
+async def test_saving_and_reading_the_metadata_count_as_steps_of_a_run(tmp_path, monkeypatch):
+    counts, callers = [], []
+
+    def counting(function):
+        def counted(*arguments, **options):
+            before = len(counts)
+            result = function(*arguments, **options)
+            result = [*result] if function is referenced else result
+            callers.append((function.__name__, len(counts) > before))
+            return result
+
+        return counted
+
+    monkeypatch.setattr(Destination, "advance", lambda _destination: counts.append(1))
+    for module, name in ((add, "referenced"), (save, "finish"), (save, "check_bytes")):
+        monkeypatch.setattr(module, name, counting(getattr(module, name)))
+    async with running_site(tmp_path) as site:
+        await site.put("a")
+        await site.add()
+    assert {*callers} == {("referenced", True), ("finish", True), ("check_bytes", True)}
 
 
 @pytest.mark.exhaustive
