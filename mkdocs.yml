@@ -57,6 +57,7 @@ nav:
           - console.md
           - import.md
           - import-minio.md
+          - export.md
       - Control access:
           - users.md
           - policies.md

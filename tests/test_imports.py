@@ -95,6 +95,8 @@ api.admin.hosts, api.recovery < api.admin.local < api.host.joining
 api.client, api.events.notifications, api.operator, api.s3.settings < api.importing < api.minio.users
 api.minio.config < api.minio.users
 api.minio.admin, api.minio.users, api.s3.minio < api.minio.drives
+api.client, api.minio.admin < api.minio.admin.client
+api.declarations, api.minio.admin.client, api.minio.users < api.exporting < api.cli
 api.host, api.minio.config < api.minio.server
 api.minio.drives, api.minio.server < api.minio.takeover < api.minio.server.run
 api.alerts, api.declarations.file, api.host.joining, api.minio, api.minio.server.run < api.cli.shell < api.cli
@@ -103,6 +105,7 @@ api.cli < api.cli.check, api.cli.declarations, api.cli.importing, api.cli.monito
 api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
 api.cli.local < api.cli.disks, api.cli.hosts, api.cli.metadata, api.cli.minio_server, api.cli.settings
 api.cli.users < api.cli.events
+api.cli.declarations, api.cli.importing < api.cli.exporting
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim

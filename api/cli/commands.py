@@ -186,7 +186,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
         "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
-        "export": Lazy(".declarations.commands:export", "Print such a file for this cluster."),
+        "export": Lazy(".declarations.commands:export", "Print such a file; or copy everything to another store."),
         "import": _group("Copy buckets and users from another S3 store.", _IMPORT),
         "alert": Lazy(".monitoring.alerts:alert", "Try the webhook that gets the problems of the cluster."),
         "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),

@@ -14,11 +14,12 @@ from typing import NamedTuple
 from api.client.s3 import S3Client, path_of
 from api.client.s3_writes import why_no_originals
 from api.importing.alignment import Difference, compare, equal_pairs, has_id_and_date, mark_of_copy, mark_of_losses
+from api.importing.attempts import FATAL
 from api.importing.batches import Batches
 from api.importing.behaviour import drops_leading_slashes
 from api.importing.changes import Changed
 from api.importing.inventory import Addition, Inventory
-from api.importing.key_copy import FATAL, KeyCopier
+from api.importing.key_copy import KeyCopier
 from api.importing.listing import Versions, keys, list_copies, versions_of
 from api.importing.metadata import hidden_parts
 from api.importing.record import Record
@@ -69,7 +70,7 @@ def compared(
 ) -> Iterator[Compared]:
     """Each key of the source, or `some` of them, and each key of this cluster's listing `target`, in order."""
     copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.copies, inventory.bucket)
-    for key, there, here in _side_by_side(iter(inventory if some is None else some), target):
+    for key, there, here in side_by_side(iter(inventory if some is None else some), target):
         known = copies(key) if here else {}
         difference = compare(there, here, known, versioned=inventory.versioned)
         yield Compared(
@@ -85,7 +86,7 @@ def ends_import(error: TrilithError) -> bool:
     return error.code == "CannotConnect" or not is_from_source(error)
 
 
-def _side_by_side(
+def side_by_side(
     source: Iterator[tuple[str, Versions]], target: Iterator[tuple[str, Versions]]
 ) -> Iterator[tuple[str, Versions, Versions]]:
     """Each key of two listings in order, with its versions in both."""
@@ -368,7 +369,7 @@ class Import:
         if self.mover is not None:
             return None
         copies = self.record.scan(inventory.bucket)
-        for key, there, here in _side_by_side(iter(inventory), keys(self.target, inventory.bucket)):
+        for key, there, here in side_by_side(iter(inventory), keys(self.target, inventory.bucket)):
             known = copies(key)
             etags = {each.etag for each in here if mark_of_copy(each.version_id, each.etag) not in known} - {""}
             if not etags <= {each.etag for each in there}:

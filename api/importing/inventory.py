@@ -211,7 +211,7 @@ class Inventory(Scratch):
                 stored = stored_keys(client, self.bucket, prefix)
                 if not stored and any(one.key != prefix for one in self._list(client, self.bucket, prefix)):
                     raise Corrupt("BadAnswer", "inspect-data does not show the listed keys")
-                for key in sorted(filter(self._is_hidden, stored)):
+                for key in sorted(filter(self.is_hidden, stored)):
                     # No prefix lists a hidden key whose name is the beginning of `xl.meta`.
                     if not self._add_key(client, key) and KEY_FILE.startswith(key.rpartition("/")[2] or "/"):
                         self.damaged.add(f"{self.bucket}/{key}", "MinIO does not list the versions of this deleted key")
@@ -225,7 +225,9 @@ class Inventory(Scratch):
                     f"and the search for them, which needs the right admin:InspectData, fails with {error.code}"
                 )
 
-    def _is_hidden(self, key: str) -> bool:
+    def is_hidden(self, key: str) -> bool:
+        """Whether the inventory lacks a key that MinIO would not list, because an object has the name of its folder."""
+
         def is_listed(name: str) -> bool:
             return bool(self.execute("SELECT 1 FROM keys WHERE key = ?", name))
 

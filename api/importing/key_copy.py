@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 
-from api.client.http import status_of
 from api.client.s3 import path_of
 from api.client.s3_writes import put_document, raise_lock, tagging_document
 from api.importing.alignment import (
@@ -21,6 +20,7 @@ from api.importing.alignment import (
     mark_of_source,
     version_id_in,
 )
+from api.importing.attempts import final_error
 from api.importing.batches import read_put, send_batch
 from api.importing.direct import DirectClient
 from api.importing.inventory import UNLISTED, Inventory
@@ -28,38 +28,14 @@ from api.importing.listing import NULL, Version, Versions, list_copies, versions
 from api.importing.metadata import differing_tags, lock_of
 from api.importing.record import Record
 from api.importing.report import Report, with_advice
-from api.importing.source import is_from_source
 from api.importing.transfer import Copied, Stores, Transfer, changes
 from api.s3.formats.originals import QUIET, original_header
-from cluster.backoff import Backoff
-from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
+from cluster.errors import Corrupt, Refused, suppress_refused
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.originals import Original, is_version_id
 
-ATTEMPTS = 6
-"""Attempts per key. Each attempt includes the client's own retries, so a store may be unavailable for some minutes."""
-
-FATAL = frozenset(
-    {
-        "CannotRead",
-        "CannotRecord",
-        "ExpiredToken",
-        "InvalidAccessKeyId",
-        "InvalidToken",
-        "InvalidTokenId",
-        "RequestTimeTooSkewed",
-        "SignatureDoesNotMatch",
-    }
-)
-"""Refusals that all further buckets would get too."""
-
-_ATTEMPTS_IF_ALONE = 3
-"""Attempts for a key that gets errors from a source that serves other requests."""
 _READING_BATCH = threading.Lock()
 """Threads that read small files side by side would pass the interpreter's lock around at each system call."""
-_BACKOFF = Backoff(1.0, 30.0)
-_CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"})
-"""Errors for a version that differs from its listing, at the source or here."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,39 +149,10 @@ class KeyCopier:
         self.report.add_conflict(f"{self.inventory.bucket}/{key}", reason)
 
     def _retry(self, key: str, stores: Stores, attempt: Callable[[bool], None], about: str = "") -> None:
-        for number in range(1, ATTEMPTS + 1):
-            try:
-                return attempt(number > 1)
-            except TrilithError as error:
-                if self._is_final(error, number, stores):
-                    self.unsettle(key)
-                    return self.report.add_failed(
-                        f"{self.inventory.bucket}/{key}", f"{error.code}: {about}{with_advice(error.message)}"
-                    )
-        raise AssertionError("the last error is final")
-
-    def _is_final(self, error: TrilithError, attempt: int, stores: Stores) -> bool:
-        """Whether the key has failed. Otherwise, pause for the next attempt. Raises an error that is not the key's."""
-        if isinstance(error, (Refused, Corrupt)):
-            is_general = error.code in FATAL or error.code == "NoSuchBucket"
-            if is_general and not (is_from_source(error) and self._source_works(stores)):
-                raise error
-            return error.code not in _CHANGED or attempt == ATTEMPTS
-        if attempt >= _ATTEMPTS_IF_ALONE and is_from_source(error) and self._source_works(stores):
-            return True
-        if attempt == ATTEMPTS or (status_of(error) == "507" and not is_from_source(error)):
-            raise error
-        asked_s = error.retry_after_s
-        time.sleep(_BACKOFF.after(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
-        return False
-
-    def _source_works(self, stores: Stores) -> bool:
-        stores.source.close()  # a response may be unread
-        try:
-            stores.source.call("GET", path_of(self.inventory.bucket), query={"list-type": "2", "max-keys": "1"}).body()
-        except TrilithError:
-            return False
-        return True
+        bucket = self.inventory.bucket
+        if (error := final_error(bucket, stores, attempt)) is not None:
+            self.unsettle(key)
+            self.report.add_failed(f"{bucket}/{key}", f"{error.code}: {about}{with_advice(error.message)}")
 
     def _store(self, difference: Difference, here: Versions, copies: Mapping[str, str], stores: Stores) -> Versions:
         """Store the missing versions, and return the stale copies that they have not replaced."""

@@ -22,6 +22,9 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 NULL = "null"
 """The version id of objects that were stored without versioning."""
 
+CUSTOMER_KEY = "SSE-C"
+"""The `encryption` of a version whose key only its client has."""
+
 PAGE_KEYS = 1000
 
 _KEY_PAGE_KEYS = 20
@@ -46,6 +49,7 @@ class Version:
     `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`. Only `list_copies` finds
     that a version is `unreadable`. `damage` says why the source cannot read the version. `tags` (see `tags_text`)
     and `locked`, which means that the version has or had a lock, are None if the listing does not show them.
+    The same holds for `encryption`, which is `AES256`, `aws:kms`, `CUSTOMER_KEY` or empty.
     """
 
     key: str
@@ -60,6 +64,7 @@ class Version:
     tags: str | None = field(default=None, compare=False)
     locked: bool | None = field(default=None, compare=False)
     plain: Plain | None = field(default=None, compare=False)
+    encryption: str | None = field(default=None, compare=False)
 
     @property
     def modified_ms(self) -> int | None:
@@ -302,10 +307,12 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
     key, size = text(f"{namespace}Key"), text(f"{namespace}Size") or "0"
     if not key or not size.isdecimal():
         raise Corrupt("BadListing", f"a version in a listing has the key {key!r} and the size {size!r}")
-    tags = locked = None
+    tags = locked = encryption = None
     if (metadata := node.find(f"{namespace}UserMetadata")) is not None:
         tags = text(f"{namespace}UserTags") or ""
         tags = tags and tags_text(dict(parse_qsl(tags, keep_blank_values=True)))
+        mode = f"{namespace}X-Amz-Server-Side-Encryption"
+        encryption = CUSTOMER_KEY if metadata.findtext(f"{mode}-Customer-Algorithm") else metadata.findtext(mode) or ""
         if node.find(f"{namespace}Internal") is not None:  # only MinIO has this element, and lists locks
             locked = any("x-amz-object-lock-" in each.tag.lower() for each in metadata)
     return Version(
@@ -318,4 +325,5 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
         unreadable=text(f"{namespace}Unreadable") == "true",
         tags=tags,
         locked=locked,
+        encryption=encryption,
     )

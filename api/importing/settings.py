@@ -5,7 +5,7 @@
 * While a bucket has objects that came from elsewhere, an import neither makes it public nor lets them expire.
 * The report gives the reason for each setting that is kept by these rules or refused by this cluster.
 
-Settings are compared by their values (`_value`), because stores write the same document in different ways.
+Settings are compared by their values (`value_of`), because stores write the same document in different ways.
 """
 
 import contextlib
@@ -157,7 +157,7 @@ class Settings:
             if why:
                 yield f"{bucket}: {setting.title}: {why}"
         if found.acl is not None:
-            block = _value(BLOCK, found.documents.get(BLOCK, b""))
+            block = value_of(BLOCK, found.documents.get(BLOCK, b""))
             yield from self._copy_acl(bucket, found.acl, block, foreign_key)
         if "the quota" not in found.unreadable and (why := self._copy_quota(bucket, found.quota_bytes)):
             yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
@@ -198,13 +198,13 @@ class Settings:
             return b""
 
     def _present(self, bucket: str, name: str) -> str:
-        return _value(name, self._document(bucket, name))
+        return value_of(name, self._document(bucket, name))
 
     def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
         copied = self._record.setting(bucket, name)
         if copied is not None:
             return present == copied.copy
-        return present == self._default(bucket, name) or (name == LOCK and present == _value(LOCK, _BARE_LOCK))
+        return present == self._default(bucket, name) or (name == LOCK and present == value_of(LOCK, _BARE_LOCK))
 
     def _default(self, bucket: str, name: str) -> str:
         """The value of a setting in a new bucket of this cluster."""
@@ -228,7 +228,7 @@ class Settings:
             return "not supported by this cluster"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
             return refused[1]
-        wanted, present = _value(name, document), self._present(bucket, name)
+        wanted, present = value_of(name, document), self._present(bucket, name)
         if self._is_current(bucket, name, wanted, present):
             return ""
         if not self._is_replaceable(bucket, name, present):
@@ -266,7 +266,7 @@ class Settings:
         if copied is None and name != "policy":
             return ""
         document = self._document(bucket, name)
-        is_copy = copied is not None and copied.copy == _value(name, document)
+        is_copy = copied is not None and copied.copy == value_of(name, document)
         if is_copy:
             self._target.call("DELETE", path_of(bucket), query={name: ""}).body()
         if copied is not None:
@@ -335,7 +335,7 @@ class Settings:
             rule = xml.group("Rule", xml.element("ObjectOwnership", "BucketOwnerPreferred"))
             document = xml.document("OwnershipControls", [rule])
             self._target.send("PUT", path_of(bucket), document, {OWNERSHIP: ""}).body()
-            self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", _value(OWNERSHIP, document)))
+            self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", value_of(OWNERSHIP, document)))
         return ""
 
 
@@ -364,7 +364,7 @@ def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
     """Whether a setting can make objects public. The public access block and the object ownership can do so, because
     they decide whether the ACLs of objects take effect."""
     if name == BLOCK:
-        return not set(present.split()) <= set(_value(name, document).split())
+        return not set(present.split()) <= set(value_of(name, document).split())
     if name == OWNERSHIP:
         return present == SETTINGS[OWNERSHIP].default
     return name == "policy" and _is_public(bucket, document)
@@ -381,7 +381,7 @@ def _acl_value(grants: list[Grant]) -> str:
     return " ".join(sorted({f"{grantee}={permission}" for grantee, permission in grants}))
 
 
-def _value(name: str, document: bytes) -> str:
+def value_of(name: str, document: bytes) -> str:
     """The value of a document, independent of its formatting, or an empty string for no document. The value of a public
     access block is the names of the flags that are set."""
     try:

@@ -39,6 +39,8 @@ class SourceClient(S3Client):
     """Calls the source. Clients that share `places` share what they have found out about buckets."""
 
     retry_after_s_max = 600.0
+    side = "source"
+    """Names the store in the details of errors."""
 
     def __init__(
         self, access: Access, region: str = DEFAULT_REGION, places: dict[str, BucketEndpoint] | None = None
@@ -57,7 +59,7 @@ class SourceClient(S3Client):
             try:
                 return super().call(method, path, **options)
             except TrilithError as error:
-                error.detail = {**(error.detail or {}), "store": "source"}
+                error.detail = {**(error.detail or {}), "store": self.side}
                 place = self._named_place(bucket, error.detail) if isinstance(error, Refused) else self._place
                 if place == self._place or moves == _MOVES_MAX:
                     raise

@@ -123,13 +123,13 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     for name, setting in SETTINGS.items():
         with _reading(setting.title, found.unreadable):
             document = client.call("GET", path_of(bucket), query={name: ""}).body()
-            if name in _COPYABLE and _is_set(document):
+            if name in _COPYABLE and is_set(document):
                 document, left_out = _COPYABLE[name](document)
                 found.left_out += left_out
             if name == "policy" and (client.is_minio if isinstance(client, DirectClient) else is_minio(client, bucket)):
                 document, lines = imported_policy(document, bucket)
                 found.differences += [f"{bucket}: the policy: {'; '.join(lines)}"] if lines else []
-            if _is_set(document):
+            if is_set(document):
                 found.documents[name] = document
     if "cors" not in found.documents:
         with _reading(SETTINGS["cors"].title, found.unreadable):
@@ -218,7 +218,7 @@ def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
             unreadable[title] = error.code
 
 
-def _is_set(document: bytes) -> bool:
+def is_set(document: bytes) -> bool:
     """Whether a response has a value. SeaweedFS answers with a listing if it does not know a setting."""
     try:
         root = xml.parse(document, root_of(document))

@@ -42,7 +42,7 @@ def changed_headers(version: Version, shown: Message) -> list[str]:
     wanted |= {METADATA + name: value for name, value in version.user_metadata.items()}
     wanted.pop(ORIGIN, None)
     wanted.pop(SNOWBALL, None)
-    return [name for name, value in wanted.items() if _text(value) != _text(shown.get(name, ""))]
+    return [name for name, value in wanted.items() if plain_text(value) != plain_text(shown.get(name, ""))]
 
 
 async def tags_of(remote: Remote, key: str, which: str) -> dict[str, str] | None:
@@ -79,7 +79,7 @@ def covers(present: Lock, wanted: Lock) -> bool:
     return there.mode in (here.mode, "COMPLIANCE") and there.until_ms // 1000 >= here.until_ms // 1000
 
 
-def _text(value: str) -> str:
+def plain_text(value: str) -> str:
     """A value without what stores change in its spelling: the encoding (UTF-8 or RFC 2047) and spaces."""
     with suppress(HeaderParseError, LookupError, UnicodeError):
         value = str(make_header(decode_header(value))) if "=?" in value else value

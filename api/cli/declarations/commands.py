@@ -1,9 +1,13 @@
 """`trilith apply` and `trilith export`."""
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.options import NamedCluster, config_of, plan_option, uses_operator_port
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_file
@@ -13,6 +17,9 @@ from api.client.progress import shown
 from api.declarations.file.applying import apply_file, patient_client
 from api.declarations.file.writing import toml_of, with_secrets_in
 from api.declarations.schema import Exported
+
+if TYPE_CHECKING:
+    from api.declarations.site import Site
 
 
 @click.command()
@@ -37,7 +44,7 @@ def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     apply_file(file, lambda: find_operator(*cluster), plan=plan, as_json=as_json)
 
 
-@click.command()
+@click.group(cls=Verbs, sources={"s3": ".exporting.s3_command:s3"}, invoke_without_command=True)
 @click.option(
     "--secrets",
     "folder",
@@ -54,23 +61,30 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
     \b
     trilith export > site.toml
     trilith export --secrets secrets > site.toml  for another cluster
+    trilith export s3 https://other.example.com   copy the objects there
     """
+    if (verb := click.get_current_context().invoked_subcommand) is not None:
+        if folder or any(cluster) or as_json:
+            raise click.UsageError(f"give the options after `{verb}`")
+        return
     if folder is None:
         with patient_client(find_operator(*cluster)) as client:
             found = decode(client.call("GET", "/declaration"), Exported)
     elif cluster.endpoint is not None:
         raise click.UsageError("no port reveals secrets; run --secrets in a shell on any host of the cluster")
     else:
-        found = _export_with_secrets(cluster.directory)
+        from api.declarations.export import export as read  # slow to import
+
+        found = read_on_host(cluster.directory, partial(read, with_secrets=True))
         found.declaration = with_secrets_in(folder, found.declaration)
     print_json(found) if as_json else click.echo(toml_of(found.declaration), nl=False)
     for warning in found.warnings:
         say(f"note: {shown(warning)}")
 
 
-def _export_with_secrets(directory: str | None) -> Exported:
+def read_on_host[T](directory: str | None, read: "Callable[[Site], Awaitable[T]]") -> T:
+    """Read the metadata with the cluster key, which only the hosts of the cluster have."""
     from api.admin.session import operate  # these are slow to import
-    from api.declarations.export import export as read
     from api.declarations.site import Site
     from cluster.identity import read_cluster_keys, read_credentials
     from cluster.sealing import Sealer
@@ -78,4 +92,4 @@ def _export_with_secrets(directory: str | None) -> Exported:
     config = config_of(directory)
     sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
     root = read_credentials(config.path(config.identity.credentials)).account_id
-    return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root), with_secrets=True))
+    return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root)))

@@ -75,9 +75,9 @@ def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] 
         there += f"; {each.conflicts:,} keys have another object here" if each.conflicts else ""
         click.echo(f"{shown(each.name)}: {each.objects:,} objects to copy, {human_bytes(each.bytes)}{there}")
     left_out = [text for each in plan.buckets for text in each.not_supported]
-    _print_list("not supported by this cluster, or not shown by the source:", left_out)
-    _print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
-    _print_names("cannot be read at the source:", damaged)
+    print_list("not supported by this cluster, or not shown by the source:", left_out)
+    print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
+    print_names("cannot be read at the source:", damaged)
     if plan.lack_of_space:
         click.echo(plan.lack_of_space)
 
@@ -140,19 +140,21 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
         click.echo(f"the tags of {report.uncompared:,} earlier copies were not compared; --tags does that")
     if report.outdated:
         click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
-    _print_list("not copied with them:", report.not_copied)
-    _print_list(_DIFFERENCES, report.differences)
-    _print_names("failed:", report.failed)
-    _print_names("not replaced:", report.conflicts)
+    print_list("not copied with them:", report.not_copied)
+    print_list(_DIFFERENCES, report.differences)
+    print_names("failed:", report.failed)
+    print_names("not replaced:", report.conflicts)
 
 
-def _print_names(title: str, names: Names) -> None:
+def print_names(title: str, names: Names) -> None:
+    """Print the names with their reasons, if there are any."""
     more = names.count - len(names.first)
     lines = [f"{name}: {reason}" for name, reason in names.first.items()]
-    _print_list(title, lines + ([f"and {more:,} more"] if more else []))
+    print_list(title, lines + ([f"and {more:,} more"] if more else []))
 
 
-def _print_list(title: str, lines: list[str]) -> None:
+def print_list(title: str, lines: list[str]) -> None:
+    """Print the lines below their title, if there are any."""
     if lines:
         click.echo(title)
     for line in lines:

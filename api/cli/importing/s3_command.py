@@ -80,18 +80,19 @@ def s3(
     end_with(report, as_json=as_json)
 
 
-def source_access(url: str, keys_file: str | None) -> Access:
-    """The source with its keys from the file or the environment. Raises Refused (BadEndpoint, NoKeys)."""
+def source_access(url: str, keys_file: str | None, side: str = "SOURCE") -> Access:
+    """Another store with its keys from the file, or from the variables that begin with `side`. Raises
+    Refused (BadEndpoint, NoKeys)."""
     endpoint = require_endpoint(url)
     if keys_file is None:
-        names = ("SOURCE_ACCESS_KEY_ID", "SOURCE_SECRET_ACCESS_KEY")
+        names = (f"{side}_ACCESS_KEY_ID", f"{side}_SECRET_ACCESS_KEY")
         values = [os.environ.get(name, "") for name in names]
-        values += os.environ.get("SOURCE_SESSION_TOKEN", "").split()
+        values += os.environ.get(f"{side}_SESSION_TOKEN", "").split()
         where = " and ".join(names)
     else:
         values = read_text(keys_file, _KEYS_BYTES_MAX).split()
         where = f"the first two lines of {keys_file}"
     if len(values) not in (2, 3) or not all(value.isascii() and value.isprintable() and value for value in values):
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
-    ca_file = os.environ.get("SOURCE_CA_BUNDLE") or None
+    ca_file = os.environ.get(f"{side}_CA_BUNDLE") or None
     return Access(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))

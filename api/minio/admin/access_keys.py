@@ -112,7 +112,7 @@ async def _update(admin: AdminRequest) -> None:
     if (expires_ms := _expiry_ms(admin, given.new_expiration)) is not None:
         _note_duration(admin, expires_ms)
     key = (await _named(admin, action)).key
-    name, description = _name_and_description(key)
+    name, description = name_and_description(key.description)
     change = ChangeAccessKey(
         key.access_key,
         given.new_status in ("on", "enabled") if given.new_status else None,
@@ -210,7 +210,7 @@ def _own_name(admin: AdminRequest) -> str:
 
 def _described(admin: AdminRequest, found: IdentityFound) -> dict[str, object]:
     key = found.key
-    name, description = _name_and_description(key)
+    name, description = name_and_description(key.description)
     return {
         "accessKey": key.access_key,
         "parentUser": shown_in(found.user.path) if key.external else _parent(admin, found.user),
@@ -226,9 +226,10 @@ def _description(name: str, description: str) -> str:
     return f"[{name}] {description}".rstrip() if name else description
 
 
-def _name_and_description(key: AccessKey) -> tuple[str, str]:
-    named = _NAMED.fullmatch(key.description)
-    return (named[1], named[2]) if named else ("", key.description)
+def name_and_description(stored: str) -> tuple[str, str]:
+    """The two fields of a service account that the stored description of a key has."""
+    named = _NAMED.fullmatch(stored)
+    return (named[1], named[2]) if named else ("", stored)
 
 
 def _seal(admin: AdminRequest, chosen: Credentials) -> bytes:

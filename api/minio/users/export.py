@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path, PurePosixPath
-from typing import Any
+from typing import IO, Any
 
 import msgspec
 
@@ -113,7 +113,7 @@ def nanoseconds(text: str | None) -> int:
     return max(0, seconds * 10**9 + int(f"{digits[1] if digits else '':0<9.9}"))
 
 
-def read_export(path: Path) -> Export:
+def read_export(path: Path | IO[bytes]) -> Export:
     """Read the file. Raises Refused (NotAnExport), without quoting its content."""
     try:
         with zipfile.ZipFile(path) as archive:

@@ -13,6 +13,8 @@ from urllib.parse import quote, urlencode
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call
+from api.encryption.choice import Choice
+from api.encryption.headers import encryption_headers
 from api.http.content_check import checks_content
 from api.http.messages import Response
 from api.http.version_ids import id_of, parse_version
@@ -233,8 +235,10 @@ def metadata_elements(version: Version, readable: Readable) -> str:
     elements = ""
     if readable.headers:
         headers = {"content-type": version.content_type, **version.headers}
-        for name, value in version.user_metadata.items():
-            headers["-".join(word.capitalize() for word in (METADATA + name).split("-"))] = value
+        further = [(METADATA + name, value) for name, value in version.user_metadata.items()]
+        further += encryption_headers(Choice(version.encryption.mode) if version.encryption else None)
+        for name, value in further:
+            headers["-".join(word.capitalize() for word in name.split("-"))] = value
         names = filter(_ELEMENT_NAME.fullmatch, headers)
         elements = xml.group("UserMetadata", *(xml.element(name, xml.readable(headers[name])) for name in names))
     if readable.tags and version.tags:

@@ -35,7 +35,7 @@ MEANINGS = """
 --credentials-file    | the root key of the old cluster                 | backup recover
 --customer-key        | the client's own key of an object               | backup cat cp get put stat
 --days                | how long it lasts                               | lock thaw
---delete              | delete what the source lacks                    | sync website
+--delete              | delete what the source lacks                    | export sync website
 --description         | what a key is for                               | key user
 --dir                 | the folder of the cluster on this host          | *
 --discard-newer       | drop changes that a recovery lacks              | disk join
@@ -48,7 +48,7 @@ MEANINGS = """
 --force               | do what is otherwise refused | backup bucket disk host policy process recover resume target
 --from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
---jobs                | the number of transfers at a time               | import put
+--jobs                | the number of transfers at a time               | export import put
 --json                | print JSON                                      | *
 --keep                | the number of saved states that stay            | backup bucket
 --key                 | a key of `trilith kms`                          | bucket cp put

@@ -1,0 +1,1 @@
+"""`trilith export s3`."""

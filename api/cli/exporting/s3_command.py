@@ -1,0 +1,127 @@
+"""`trilith export s3`: brings another S3 store up to the state of this cluster."""
+
+import os
+from dataclasses import asdict
+from functools import partial
+
+import click
+
+from api.cli.declarations.commands import read_on_host
+from api.cli.importing.printing import print_list, print_names, printed_progress
+from api.cli.importing.s3_command import source_access
+from api.cli.options import BUCKET, NamedCluster, plan_option, uses_object_port, yes_option
+from api.cli.output import confirm, print_json
+from api.client.endpoint import find
+from api.client.progress import shown
+from api.exporting.identities import read_identities
+from api.exporting.run import Export, Options, Plan
+from api.importing import run as importing
+from api.s3.auth.signer import DEFAULT_REGION
+from cluster.exit_codes import CommandExit
+from cluster.text import human_bytes
+
+
+@click.command("s3")
+@click.argument("url")
+@click.argument("buckets", nargs=-1, type=BUCKET)
+@plan_option
+@click.option("--delete", is_flag=True, help="Also remove what this cluster does not have, after a question.")
+@yes_option
+@click.option("--unencrypted", is_flag=True, help="Send encrypted objects in plain text if the target cannot encrypt.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(1, importing.JOBS_MAX),
+    default=importing.JOBS_DEFAULT,
+    help=f"Objects at the same time (default {importing.JOBS_DEFAULT}).",
+)
+@uses_object_port
+def s3(
+    url: str,
+    buckets: tuple[str, ...],
+    plan: bool,
+    delete: bool,
+    yes: bool,
+    unencrypted: bool,
+    jobs: int,
+    cluster: NamedCluster,
+    as_json: bool,
+) -> None:
+    """Copy BUCKETS (default: all) to the S3 store at URL, with all versions and settings.
+
+    The keys of that store are in TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY. A MinIO also gets the users,
+    groups, policies and keys, if you name no bucket. Run the same command again to continue: what is equal is not sent
+    again.
+    """
+    if delete and as_json and not (yes or plan):
+        raise click.UsageError("--delete with --json needs --yes or --plan")
+    target, access = source_access(url, None, "TARGET"), find(*cluster)
+    options = Options(
+        buckets=buckets,
+        deletes=delete,
+        allows_plain=unencrypted,
+        jobs=jobs,
+        region=os.environ.get("TARGET_REGION") or DEFAULT_REGION,
+        identities=partial(read_on_host, cluster.directory, read_identities) if access.directory else None,
+    )
+    with Export(access, target, options) as export:
+        if plan or (delete and not yes):
+            _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
+            if plan:
+                raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
+            confirm()
+        with printed_progress(importing.Options()) as printing:
+            export.run(printing.progress, printing.progress_s)
+    _print_result(export, as_json=as_json)
+    if not export.is_equal:
+        raise SystemExit(CommandExit.INCOMPLETE)
+
+
+def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
+    if as_json:
+        print_json(asdict(plan))
+        return
+    for one in plan.buckets:
+        equal = f"; {one.equal:,} are equal already" if one.equal else ""
+        surplus = f"; {one.surplus:,} {'to remove' if deletes else 'are only at the target'}" if one.surplus else ""
+        click.echo(f"{shown(one.name)}: {one.objects:,} objects to send, {human_bytes(one.bytes)}{equal}{surplus}")
+    print_list("to create or replace:", plan.changed)
+    print_names("to remove from the target:" if deletes else "only at the target:", plan.surplus)
+    print_list("left out:", plan.left_out)
+    print_names("cannot be sent:", plan.failed)
+
+
+def _print_result(export: Export, *, as_json: bool) -> None:
+    report, count = export.report, export.report.count
+    added, removed = (export.users.added, export.users.removed) if export.users else (0, 0)
+    if as_json:
+        document = {
+            "sent": report.copied,
+            "bytes": report.copied_bytes,
+            "equal": report.equal,
+            "retagged": report.retagged,
+            "deleted": report.deleted,
+            "in_cluster": count.source,
+            "present": count.present,
+            "only_at_target": count.surplus,
+            "identities_set": added,
+            "identities_removed": removed,
+            "failed": report.failed.count + report.conflicts.count,
+            "errors": report.failed.first | report.conflicts.first,
+            "left_out": report.not_copied,
+            "notes": report.differences,
+        }
+        print_json(document)
+        return
+    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
+    sent = f"{report.copied:,} objects sent ({human_bytes(report.copied_bytes)})"
+    click.echo(f"{sent}, {report.equal:,} equal already{retagged}, {report.deleted:,} removed")
+    if export.users:
+        click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
+    others = f", and {count.surplus:,} others; --delete removes them" if count.surplus else ""
+    click.echo(f"the target has {count.present:,} of the {count.source:,} objects of this cluster{others}")
+    print_list("note:", report.differences)
+    print_list("left out, or different:", report.not_copied)
+    print_names("failed:", report.failed)
+    print_names("not replaced:", report.conflicts)
+    if export.is_equal:
+        click.echo("the export is complete")
