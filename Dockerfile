@@ -20,7 +20,7 @@ FROM libraries AS build
 COPY . /source
 RUN cd /source && /opt/build/bin/hatchling build --target wheel \
  && /opt/trilith/bin/pip install --no-index --no-deps --no-warn-script-location --root /installed dist/*.whl \
- && install cluster/image/mc /installed/opt/trilith/bin
+ && install cluster/image/* /installed/opt/trilith/bin
 
 FROM ${BASE} AS system
 # Health checks use curl. It depends on libldap, which the extra `ldap` needs, and whose package each Debian names anew.
@@ -47,6 +47,11 @@ ENTRYPOINT ["trilith"]
 FROM system AS minio
 CMD ["server"]
 COPY --from=build /installed /
+
+# With `--target mc`: the same for a job that gives only the arguments of MinIO's client, and no entry point.
+FROM minio AS mc
+ENTRYPOINT ["mc"]
+CMD []
 
 FROM system
 RUN useradd --uid 1000 --home-dir /data trilith

@@ -57,6 +57,7 @@ nav:
           - console.md
           - import.md
           - import-minio.md
+          - minio-deployments.md
           - export.md
       - Control access:
           - users.md

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.engine import call
+from tests.migration.stores import Store
 
 DATA = "stored in chunks\n" * 1000
 ON_THE_OTHER_IMAGE = (("minio", "init-container"), ("minio", "only-secrets"), ("", "folder-as-bucket"))
@@ -32,3 +33,15 @@ def test_a_service_becomes_healthy_and_a_new_container_has_its_objects(engine, f
         assert container.stop() == 0
         project("rm", "--force", "--volumes", name)  # keeps only the volumes that the file names
     assert output.endswith(DATA)
+
+
+def test_the_jobs_of_minios_client_wait_for_the_server_and_set_it_up(engine, folder, minio_image):
+    project = engine.compose(Path(__file__).with_name("minio_jobs.yaml"), folder, engine.image("mc"))
+    project.override("store", image=minio_image)
+    project.up()
+    for job in ("older-names", "as-in-a-chart", "only-arguments"):
+        assert engine("wait", project.container(job).name).strip() == "0", job
+    store = Store(project.container("store").url(), ("shop", "long-secret"))
+    assert store.send("HEAD", "/only-arguments").status == 200
+    for bucket in ("older-names", "as-in-a-chart"):
+        assert store.fetch(f"/{bucket}/seed").body == b"seed\n"

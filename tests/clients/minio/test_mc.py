@@ -77,7 +77,7 @@ def test_an_init_script_has_the_same_results_in_two_runs(stores, tmp_path):
     assert not wrong, "\n".join(dict.fromkeys(wrong))
 
 
-@pytest.mark.parametrize("script", ["image_script.sh", "settings_script.sh"])
+@pytest.mark.parametrize("script", ["image_script.sh", "image_job_script.sh", "settings_script.sh"])
 def test_each_line_of_a_job_succeeds(stores, tmp_path, script):
     real = Path(program("mc")).parent
     own = f"{Path(__file__).parents[3] / 'cluster/image'}:{Path(sys.executable).parent}" if "image" in script else real

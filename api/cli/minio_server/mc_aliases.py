@@ -1,0 +1,106 @@
+"""What the commands of `mc` share: aliases, and the names below them. `cluster/image/mc` stores the aliases."""
+
+import os
+import re
+import ssl
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+import click
+
+from api.cli.commands import LISTED, Lazy
+from api.cli.grammar import load
+from api.client.endpoint import Access, checked_keys, require_endpoint
+from api.minio.config.variables import Variables
+from api.minio.server.settings import WELL_KNOWN_KEY, given_root_key
+from cluster.errors import Refused
+
+INSECURE = "mc --insecure"
+"""The key of that option in the `meta` of click's context."""
+
+_HOST_VARIABLE = re.compile(r"(https?://)([^:]+):(.+)@([^@]+)")
+
+
+class Remote(NamedTuple):
+    """`ALIAS/BUCKET/KEY`."""
+
+    access: Access
+    bucket: str
+    key: str
+
+    def __str__(self) -> str:
+        return f"s3://{self.bucket}/{self.key}"
+
+    @property
+    def folder(self) -> str:
+        return f"{str(self).removesuffix('/')}/"
+
+    @property
+    def whole_bucket(self) -> str:
+        if self.key or not self.bucket:
+            raise click.UsageError("this command takes ALIAS/BUCKET")
+        return self.bucket
+
+
+def _access(alias: str) -> Access | None:
+    """The alias `local` has the root key of the container, as in Bitnami's image."""
+    file = Path(os.environ.get("MC_CONFIG_DIR", ""), f"{alias}.alias")
+    if found := _HOST_VARIABLE.fullmatch(os.environ.get(f"MC_HOST_{alias}", "")):
+        url, user, password = found[1] + found[4], found[2], found[3]
+    elif f"MC_HOST_{alias}" in os.environ:
+        raise Refused("NoKeys", f"MC_HOST_{alias} must be like http://ACCESS_KEY:SECRET_KEY@HOST:PORT")
+    elif file.is_file():
+        url, user, password = file.read_text().split("\n")[:3]
+    elif alias == "local":
+        key = given_root_key(Variables(os.environ)) or WELL_KNOWN_KEY
+        url, user, password = "http://localhost:9000", key.access_key, key.secret_key
+    else:
+        return None
+    given = Access(require_endpoint(url), user, password, os.environ.get("MC_CA_FILE") or None, confirmed=False)
+    access = checked_keys(given, f"the alias {alias}")
+    if click.get_current_context().meta[INSECURE] and (parts := urlsplit(url)).scheme == "https":
+        shown = ssl.get_server_certificate((parts.hostname or "", parts.port or 443), timeout=30)
+        return replace(access, certificate=ssl.PEM_cert_to_DER_cert(shown))
+    return access
+
+
+def place_of(text: str) -> Remote | str:
+    """A name below an alias, or else a local path."""
+    alias, bucket, key = (*text.split("/", 2), "", "")[:3]
+    return Remote(access, bucket, key) if (access := _access(alias)) else os.path.join(".", text)
+
+
+def remote_of(text: str) -> Remote:
+    """A name below an alias. Raises Refused (NoProfile)."""
+    if isinstance(place := place_of(text), str):
+        raise Refused("NoProfile", f"there is no alias {text.partition('/')[0]!r}; `mc alias set` adds one")
+    return place
+
+
+def run_command(name: str, *words: object, on: tuple[Remote | str, ...]) -> None:
+    """Run a command of `trilith` with the key of the alias among these places."""
+    if len(accesses := {place.access for place in on if isinstance(place, Remote)}) != 1:
+        raise click.UsageError("this command needs exactly one known alias; `mc alias set` adds one")
+    command = load(entry.source) if isinstance(entry := LISTED[name], Lazy) else entry
+    parent, arguments = click.get_current_context(), [str(word) for word in words if word]
+    with command.make_context(name, arguments, parent, obj=accesses.pop()) as context:
+        command.invoke(context)
+
+
+class Few(click.Group):
+    """A group that names its commands if it lacks one. `ls` and `rm` stand for `list` and `remove`."""
+
+    group_class = type
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command:
+        name = cmd_name if cmd_name in self.commands else {"ls": "list", "rm": "remove"}.get(cmd_name, cmd_name)
+        if (command := super().get_command(ctx, name)) is None:
+            advice = "use `trilith`, or MinIO's own client"
+            ctx.fail(f"this image's mc lacks {cmd_name!r}, and has only {', '.join(self.commands)}; {advice}")
+        return command
+
+
+target_argument = click.argument("target", type=remote_of)
+targets_argument = click.argument("targets", type=remote_of, nargs=-1, required=True)

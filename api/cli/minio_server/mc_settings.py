@@ -1,0 +1,271 @@
+"""The commands of `mc` that change the settings of a bucket, also in the spellings of older releases."""
+
+import hashlib
+import json
+import re
+import sys
+from typing import Any
+from urllib.parse import parse_qsl
+
+import click
+
+from api.access.policies.minio import listed
+from api.cli.grammar import variant
+from api.cli.minio_server.mc_admin import call_admin
+from api.cli.minio_server.mc_aliases import Few, Remote, run_command, target_argument
+from api.client.s3 import S3Client, path_of
+from api.client.s3_writes import put_document, tagging_document
+from api.minio.server.buckets import MODES, Statement, with_mode
+from api.s3.protocol import xml
+from cluster.errors import Refused, suppress_refused
+from cluster.limits import MIB
+from cluster.text import decode_json
+from cluster.typed_files import read_bytes
+
+_EVENTS = {"put": "s3:ObjectCreated:*", "delete": "s3:ObjectRemoved:*", "get": "s3:ObjectAccessed:*"}
+
+anonymous, version, lifecycle, rule, event, quota, tag, encrypt, retention, cors = (
+    Few(name)
+    for name in ("anonymous", "version", "ilm", "rule", "event", "quota", "tag", "encrypt", "retention", "cors")
+)
+COMMANDS = (anonymous, version, lifecycle, event, quota, tag, encrypt, retention, cors)
+
+
+def _get(target: Remote, setting: str) -> bytes:
+    """The document of a setting, which is empty if the bucket has none."""
+    with S3Client(target.access) as client, suppress_refused("NoSuchBucketPolicy", "NoSuchLifecycleConfiguration"):
+        return client.call("GET", path_of(target.bucket), query={setting: ""}).body()
+    return b""
+
+
+def _put(target: Remote, setting: str, document: bytes) -> None:
+    with S3Client(target.access) as client:
+        put_document(client, path_of(target.whole_bucket), {setting: ""}, document)
+
+
+def _add_to(target: Remote, setting: str, root: str, name: str, fields: dict[str, Any], id_name: str) -> None:
+    """Add an element to a setting. Its id follows from its content, so that a repeated job adds nothing."""
+    own_id = hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:20]
+    present = xml.parse(document, root).children if (document := _get(target, setting)) else []
+    kept = [_written(node) for node in present if node.value(id_name) != own_id]
+    _put(target, setting, xml.document(root, [*kept, _elements(name, {id_name: own_id} | fields)]))
+
+
+def _written(node: xml.Node) -> str:
+    return xml.group(node.name, *map(_written, node.children)) if node.children else xml.element(node.name, node.text)
+
+
+def _elements(name: str, value: object) -> str:
+    """A value of JSON as XML. A list repeats its element, and None has no element. Raises Refused (InvalidArgument)."""
+    if not re.fullmatch("[A-Za-z0-9]+", name):
+        raise Refused("InvalidArgument", f"{name[:40]!r} is no element of this setting")
+    if isinstance(value, list):
+        return "".join(_elements("Tag" if name == "Tags" else name, one) for one in value)
+    if isinstance(value, dict):
+        return xml.group(name, *(_elements(inner, one) for inner, one in value.items()))
+    return "" if value is None else xml.element(name, value if isinstance(value, str) else json.dumps(value))
+
+
+def _shows(group: click.Group, verb: str, setting: str) -> None:
+    """Add a command that prints a setting as S3 returns it."""
+
+    @group.command(verb)
+    @target_argument
+    def show(target: Remote) -> None:
+        click.echo(_get(target, setting))
+
+
+for _group, _verb, _setting in (
+    (anonymous, "get-json", "policy"),
+    (version, "info", "versioning"),
+    (lifecycle, "list", "lifecycle"),
+    (rule, "list", "lifecycle"),
+    (event, "list", "notification"),
+    (tag, "list", "tagging"),
+    (encrypt, "info", "encryption"),
+):
+    _shows(_group, _verb, _setting)
+
+
+# ---- public access
+
+
+@anonymous.command("set")
+@click.argument("mode", type=click.Choice([*MODES]))
+@target_argument
+def set_mode(mode: str, target: Remote) -> None:
+    with S3Client(target.access) as client:
+        path, query, present = path_of(target.bucket), {"policy": ""}, list[Statement]()
+        with suppress_refused("NoSuchBucketPolicy"):
+            found = json.loads(client.call("GET", path, query=query).body())["Statement"]
+            present = [found] if isinstance(found, dict) else found
+        if wanted := with_mode(present, target.bucket, target.key.removesuffix("*"), mode):
+            client.send("PUT", path, json.dumps({"Version": "2012-10-17", "Statement": wanted}).encode(), query).body()
+        else:
+            client.call("DELETE", path, query=query).body()
+
+
+@anonymous.command()
+@click.argument("file")
+@target_argument
+def set_json(file: str, target: Remote) -> None:
+    with S3Client(target.access) as client:
+        client.send("PUT", path_of(target.whole_bucket), read_bytes(file), {"policy": ""}).body()
+
+
+@anonymous.command("get")
+@target_argument
+def get_mode(target: Remote) -> None:
+    """Print the mode that has given the bucket its policy, or `custom`."""
+    found = json.loads(_get(target, "policy") or "{}").get("Statement", [])
+    present = [{name: one[name] for name in one.keys() - {"Sid"}} for one in listed(found)]
+    modes = (mode for mode in MODES if mode != "none" and with_mode([], target.bucket, target.key, mode) == present)
+    click.echo(f"access: {next(modes, 'custom')}")
+
+
+for _mode in MODES:  # the oldest spelling is `mc policy MODE NAME`
+    anonymous.add_command(variant(set_mode, f"The same as `set {_mode}`.", "target", mode=_mode), _mode)
+
+
+# ---- versions, lifecycle rules and events
+
+
+@version.command()
+@target_argument
+def enable(target: Remote) -> None:
+    run_command("bucket", "set", target.whole_bucket, "--versioning", on=(target,))
+
+
+@version.command()
+@target_argument
+def suspend(target: Remote) -> None:
+    run_command("bucket", "set", target.whole_bucket, "--no-versioning", on=(target,))
+
+
+@rule.command("import")
+@target_argument
+def import_rules(target: Remote) -> None:
+    """Replace the lifecycle rules by those in the JSON on standard input."""
+    try:
+        rules = decode_json(sys.stdin.buffer.read(MIB), dict[str, Any])["Rules"]
+        elements = [_elements("Rule", one if "Prefix" in one else {"Filter": {}} | one) for one in rules]
+    except (ValueError, LookupError, TypeError) as error:
+        raise Refused("InvalidArgument", f'standard input is not like {{"Rules": [...]}}: {error}') from None
+    _put(target, "lifecycle", xml.document("LifecycleConfiguration", elements))
+
+
+@rule.command("add")
+@target_argument
+@click.option("--prefix", default="")
+@click.option("--tags", default="")
+@click.option("--expire-days", "--expiry-days", "days", type=int)
+@click.option("--expire-delete-marker", "--expired-object-delete-marker", "markers", is_flag=True)
+@click.option("--noncurrent-expire-days", "--noncurrentversion-expiration-days", "old_days", type=int)
+@click.option("--noncurrent-expire-newer", "kept", type=int)
+def add_rule(
+    target: Remote, prefix: str, tags: str, days: int | None, markers: bool, old_days: int | None, kept: int | None
+) -> None:
+    """Add a lifecycle rule."""
+    limits: dict[str, Any] = {"Prefix": prefix or target.key}
+    if pairs := parse_qsl(tags, keep_blank_values=True):
+        limits = {"And": limits | {"Tags": [{"Key": key, "Value": value} for key, value in pairs]}}
+    fields: dict[str, Any] = {"Status": "Enabled", "Filter": limits}
+    if days is not None or markers:
+        fields["Expiration"] = {"Days": days, "ExpiredObjectDeleteMarker": markers or None}
+    if old_days is not None or kept is not None:
+        fields["NoncurrentVersionExpiration"] = {"NoncurrentDays": old_days, "NewerNoncurrentVersions": kept}
+    _add_to(target._replace(key=""), "lifecycle", "LifecycleConfiguration", "Rule", fields, "ID")
+
+
+for _command in (rule, import_rules, add_rule):
+    lifecycle.add_command(_command)
+
+
+@event.command("add")
+@target_argument
+@click.argument("arn")
+@click.option("--event", "kinds", default="put,delete,get")
+@click.option("--prefix", default="")
+@click.option("--suffix", default="")
+@click.option("--ignore-existing", "-p", is_flag=True)
+def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ignore_existing: bool) -> None:
+    """Send the events of a bucket to a target."""
+    if unknown := {*kinds.split(",")} - _EVENTS.keys():
+        raise click.UsageError(f"--event has {min(unknown)!r}; this image's mc knows {', '.join(_EVENTS)}")
+    limits = [{"Name": name, "Value": value} for name, value in (("prefix", prefix), ("suffix", suffix)) if value]
+    fields: dict[str, Any] = {"Queue": arn, "Event": [_EVENTS[kind] for kind in kinds.split(",")]}
+    fields |= {"Filter": {"S3Key": {"FilterRule": limits}}} if limits else {}
+    try:
+        _add_to(target, "notification", "NotificationConfiguration", "QueueConfiguration", fields, "Id")
+    except Refused as error:
+        if not (ignore_existing and "overlap" in error.message.lower()):
+            raise
+
+
+# ---- further settings
+
+
+@quota.command("set")
+@target_argument
+@click.option("--size", required=True)
+def set_quota(target: Remote, size: str) -> None:
+    """As in MinIO's client, `GB` has powers of 1000, and `GiB` powers of 1024."""
+    if (found := re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?(?:([kmgt])(i?))?b?", size.lower())) is None:
+        raise click.UsageError(f"{size!r} is not a size such as 10GiB")
+    _set_quota(target, int(float(found[1]) * (1024 if found[3] else 1000) ** " kmgt".index(found[2] or " ")))
+
+
+@quota.command("clear")
+@target_argument
+def clear_quota(target: Remote) -> None:
+    _set_quota(target, 0)
+
+
+def _set_quota(target: Remote, size: int) -> None:
+    document = json.dumps({"quota": size, "size": size, "quotatype": "hard"}).encode()
+    call_admin(target, "PUT set-bucket-quota", document, bucket=target.whole_bucket)
+
+
+@tag.command("set")
+@target_argument
+@click.argument("tags")
+def set_tags(target: Remote, tags: str) -> None:
+    """Replace the tags of a bucket or an object."""
+    document = tagging_document(dict(parse_qsl(tags, keep_blank_values=True)))
+    with S3Client(target.access) as client:
+        put_document(client, path_of(target.bucket, target.key), {"tagging": ""}, document)
+
+
+@encrypt.command("set")
+@click.argument("mode", type=click.Choice(["sse-s3", "sse-kms"], case_sensitive=False))
+@click.argument("key", nargs=-1)
+@target_argument
+def set_encryption(mode: str, key: tuple[str, ...], target: Remote) -> None:
+    if len(key) != (mode == "sse-kms"):
+        raise click.UsageError("give either `sse-s3` or `sse-kms KEY`")
+    default = {"SSEAlgorithm": "aws:kms" if key else "AES256", "KMSMasterKeyID": [*key]}
+    content = _elements("Rule", {"ApplyServerSideEncryptionByDefault": default})
+    _put(target, "encryption", xml.document("ServerSideEncryptionConfiguration", [content]))
+
+
+@retention.command("set")
+@click.option("--default", is_flag=True)
+@click.argument("mode", type=click.Choice(["GOVERNANCE", "COMPLIANCE"], case_sensitive=False))
+@click.argument("period")
+@target_argument
+def set_retention(default: bool, mode: str, period: str, target: Remote) -> None:
+    """Set the default retention of a bucket."""
+    if not default:
+        raise click.UsageError("this image's mc sets only the retention of a bucket, with --default")
+    if (found := re.fullmatch("([0-9]+)([dy])", period.lower())) is None:
+        raise click.UsageError(f"{period!r} is not a period such as 30d or 1y")
+    fields = {"Mode": mode.upper(), "Days" if found[2] == "d" else "Years": found[1]}
+    content = [xml.element("ObjectLockEnabled", "Enabled"), _elements("Rule", {"DefaultRetention": fields})]
+    _put(target, "object-lock", xml.document("ObjectLockConfiguration", content))
+
+
+@cors.command("set")
+@target_argument
+@click.argument("file")
+def set_cors(target: Remote, file: str) -> None:
+    _put(target, "cors", read_bytes(file))
