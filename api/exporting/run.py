@@ -35,6 +35,7 @@ from api.importing.workers import Workers
 from api.s3.auth.signer import DEFAULT_REGION
 from api.s3.protocol import xml
 from cluster.errors import Refused, TrilithError
+from cluster.text import plural
 
 _ONLY_ON_A_HOST = (
     "users, groups, policies and keys: no port reveals secrets, so run the export on a host of the cluster; until then "
@@ -64,18 +65,22 @@ class Options:
 
 @dataclass(slots=True)
 class BucketPlan(Sizes):
-    """`objects` and `bytes` are still to send. `surplus` counts the versions that only the target has."""
+    """`objects` and `bytes` are still to send. `surplus` counts the versions that only the target has, and
+    `retagged` the equal versions whose listings show other tags."""
 
     equal: int = 0
+    retagged: int = 0
     surplus: int = 0
 
 
 @dataclass(slots=True)
 class Plan:
-    """What an export would do. `surplus` has what only the target has, `changed` the users, groups, policies and keys
-    to create, `left_out` what the target cannot have, and `failed` what cannot be compared or sent."""
+    """What an export would do. `surplus_versions` has the versions that only the target has, and `surplus` all else
+    that only the target has. `changed` has the users, groups, policies and keys to create, `left_out` what the target
+    cannot have, and `failed` what cannot be compared or sent."""
 
     buckets: list[BucketPlan] = field(default_factory=list)
+    surplus_versions: Names = field(default_factory=Names)
     surplus: Names = field(default_factory=Names)
     changed: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
@@ -120,7 +125,7 @@ class Export(contextlib.ExitStack):
                 plan.surplus.add(f"{kind} {name}", "not in this cluster")
         for name in self._surplus_buckets():
             with self._failing(name, plan.failed), Inventory(self._target, name) as there:
-                plan.surplus.add(f"bucket {name}", f"with {sum(len(versions) for _, versions in there):,} versions")
+                plan.surplus.add(f"bucket {name}", f"with {plural(sum(len(one) for _, one in there), 'version')}")
         for name in self._names:
             with self._failing(name, plan.failed):
                 self._plan_bucket(name, plan)
@@ -233,16 +238,20 @@ class Export(contextlib.ExitStack):
         plan.left_out += (f"{name}: {seen_from_here(line)}" for line in settings.left_out)
         for setting in settings.surplus() if exists else ():
             plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
+        if exists and settings.has_lock and self._options.deletes:
+            plan.surplus.add(f"holds and governance retentions in {name}", "if this cluster has weaker ones")
         with Inventory(self._source, name) as here:
             for key, found, _ in self._differences(here, self._kind(name) if exists else None):
                 sizes.equal += len(found.pairs)
+                tags = ((version.tags, copy.tags) for version, copy in found.pairs)
+                sizes.retagged += sum(None not in pair and pair[0] != pair[1] for pair in tags)
                 sizes.surplus += len(found.surplus) + found.is_conflict
                 for version in found.missing:
                     sizes.add(version.size)
                 for copy in found.surplus:
-                    plan.surplus.add(f"{name}/{key} version {copy.version_id}", f"of {copy.modified}")
+                    plan.surplus_versions.add(f"{name}/{key} version {copy.version_id}", f"of {copy.modified}")
                 if found.is_conflict:
-                    plan.surplus.add(f"{name}/{key}", "it is newer than the object in this cluster")
+                    plan.surplus_versions.add(f"{name}/{key}", "it is newer than the object in this cluster")
                 if found.withheld:
                     plan.failed.add(f"{name}/{key}", _WITHHELD)
         plan.buckets.append(sizes)

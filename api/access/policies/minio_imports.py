@@ -45,8 +45,8 @@ _NAME_OF_CALLER = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
 """The start of a variable that has no value in an anonymous request. MinIO then takes the variable as plain text."""
 
 _FOR_USERS_TOO = (
-    "users get what it gives anonymous requests, and see the bucket in their lists; MinIO asks it only about "
-    "anonymous requests"
+    "users get with their keys what it makes public, and see the bucket in their lists, whereas MinIO gives that only "
+    "to requests without a key"
 )
 
 
@@ -81,7 +81,7 @@ def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
             [str(each) for one in statements if one.get("Effect") == "Allow" for each in listed(one.get("Action"))]
         )
         if any(current in allowed and version not in allowed for current, version in ON_VERSIONS.items()):
-            lines.append("it opens no former versions")
+            lines.append("it makes only current versions public")
         if has_deny({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
             statements = [*map(_only_anonymous, statements)]
         elif statements:
@@ -146,8 +146,9 @@ def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
         if "s3:ListBucket" in matched and "s3:ListBucketVersions" not in matched:
             yield "a Deny of listing also covers the listing of versions"
         return
-    if any(action in matched and part not in own_actions(actions) for part, action in PARTS.items()):
-        yield "who may list a bucket may also listen to its events, and who may delete one may also force that"
+    for part, action in PARTS.items():
+        if action in matched and part not in own_actions(actions):
+            yield f"{action} also allows {part} here"
     if "s3:GetObjectVersion" in matched and "s3:GetObject" not in matched:
         yield "s3:GetObjectVersion alone allows reading, which it does not in MinIO's releases of 2023"
     if "s3:GetObjectAcl" in matched or "s3:PutObjectAcl" in matched:

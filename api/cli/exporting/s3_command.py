@@ -1,6 +1,8 @@
 """`trilith export s3`: brings another S3 store up to the state of this cluster."""
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
 
@@ -10,15 +12,17 @@ from api.cli.declarations.commands import read_on_host
 from api.cli.importing.printing import print_list, print_names, printed_progress
 from api.cli.importing.s3_command import source_access
 from api.cli.options import BUCKET, NamedCluster, plan_option, uses_object_port, yes_option
-from api.cli.output import confirm, print_json
+from api.cli.output import confirm, print_json, say
 from api.client.endpoint import find
+from api.client.http import status_of
 from api.client.progress import shown
 from api.exporting.identities import read_identities
 from api.exporting.run import Export, Options, Plan
 from api.importing import run as importing
 from api.s3.auth.signer import DEFAULT_REGION
+from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes
+from cluster.text import human_bytes, plural
 
 
 @click.command("s3")
@@ -63,17 +67,32 @@ def s3(
         region=os.environ.get("TARGET_REGION") or DEFAULT_REGION,
         identities=partial(read_on_host, cluster.directory, read_identities) if access.directory else None,
     )
-    with Export(access, target, options) as export:
+    with _naming_target(target.endpoint), Export(access, target, options) as export:
         if plan or (delete and not yes):
             _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
                 raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
-            confirm()
-        with printed_progress(importing.Options()) as printing:
-            export.run(printing.progress, printing.progress_s)
+            confirm("nothing was changed; --yes goes on without this question")
+        try:
+            with printed_progress(importing.Options()) as printing:
+                export.run(printing.progress, printing.progress_s)
+        except TrilithError:
+            say(f"the export has stopped after {plural(export.report.copied, 'object')}; run it again to continue")
+            raise
     _print_result(export, as_json=as_json)
     if not export.is_equal:
         raise SystemExit(CommandExit.INCOMPLETE)
+
+
+@contextmanager
+def _naming_target(url: str) -> Iterator[None]:
+    try:
+        yield
+    except TrilithError as error:
+        if (error.detail or {}).get("store") == "target":
+            keys = "; TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY need a key with all rights there"
+            error.message = f"the target {url}: {error.message.removesuffix('.')}{keys * (status_of(error) == '403')}"
+        raise
 
 
 def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
@@ -82,10 +101,14 @@ def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
         return
     for one in plan.buckets:
         equal = f"; {one.equal:,} are equal already" if one.equal else ""
+        equal += f", and {one.retagged:,} of them get other tags" if one.retagged else ""
         surplus = f"; {one.surplus:,} {'to remove' if deletes else 'are only at the target'}" if one.surplus else ""
-        click.echo(f"{shown(one.name)}: {one.objects:,} objects to send, {human_bytes(one.bytes)}{equal}{surplus}")
+        sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
+        click.echo(f"{shown(one.name)}: {sent}{equal}{surplus}")
+    title = "to remove from the target:" if deletes else "only at the target:"
+    print_names(f"versions {title}", plan.surplus_versions)
     print_list("to create or replace:", plan.changed)
-    print_names("to remove from the target:" if deletes else "only at the target:", plan.surplus)
+    print_names(title, plan.surplus)
     print_list("left out:", plan.left_out)
     print_names("cannot be sent:", plan.failed)
 
@@ -113,11 +136,11 @@ def _print_result(export: Export, *, as_json: bool) -> None:
         print_json(document)
         return
     retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
-    sent = f"{report.copied:,} objects sent ({human_bytes(report.copied_bytes)})"
+    sent = f"{plural(report.copied, 'object')} sent ({human_bytes(report.copied_bytes)})"
     click.echo(f"{sent}, {report.equal:,} equal already{retagged}, {report.deleted:,} removed")
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
-    others = f", and {count.surplus:,} others; --delete removes them" if count.surplus else ""
+    others = f", and {count.surplus:,} others; --plan names them, and --delete removes them" if count.surplus else ""
     click.echo(f"the target has {count.present:,} of the {count.source:,} objects of this cluster{others}")
     print_list("note:", report.differences)
     print_list("left out, or different:", report.not_copied)

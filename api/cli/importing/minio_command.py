@@ -27,7 +27,7 @@ from api.minio.takeover.findings import examine
 from api.minio.takeover.plan import TakeoverPlan, refuse_partial_volume, section, wants_move
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.local.takeover import JOURNAL_FILE
+from cluster.local.takeover import JOURNAL_FILE, has_cluster
 from cluster.text import human_seconds
 from cluster.work_folder import INNER_NAME
 
@@ -126,8 +126,12 @@ def _name_config(volume: Volume) -> list[str]:
 
 def _end_with_takeover(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
     """Print the plan of a takeover. Exits with INCOMPLETE if it does not fit, or would lose something."""
+    folders = [one / INNER_NAME for one in given]
+    if any(map(has_cluster, folders)) and any((one / JOURNAL_FILE).exists() for one in given):
+        advice = "Start `trilith server` on the folders; it continues a move that is not finished"
+        raise Refused("TakingOver", f"a move has begun, and the moved objects are in {INNER_NAME}. {advice}")
     refuse_partial_volume(given)
-    takeover = TakeoverPlan.of(examine(volume), [one / INNER_NAME for one in given], None, moves=bool(wants_move()))
+    takeover = TakeoverPlan.of(examine(volume), folders, None, moves=bool(wants_move()))
     if not as_json:
         click.echo(section(takeover.title, takeover.describe()))
     plan = replace(plan, lack_of_space=takeover.lack_of_space())
@@ -146,12 +150,14 @@ def _end_with_plan(volume: Volume, found: Survey, plan: Plan, *, users: bool, as
         notes = [*dict.fromkeys(notes + [f"{what}: {reason}" for what, reason in planned.notes.items()])]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
     seconds = math.ceil(found.seconds * plan.objects / max(1, found.objects))
-    print_plan(plan, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
+    printed = plan if as_json else replace(plan, lack_of_space="")  # the verdict comes last
+    print_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
         lines += [] if root else [f"expected time: {human_seconds(seconds)}"]
         lines += [f"note: {note}" for note in notes]
-        for line in [*lines, *(f"would fail: {what}: {reason}" for what, reason in losses.items())]:
+        lines += [f"would fail: {what}: {reason}" for what, reason in losses.items()]
+        for line in filter(None, [*lines, plan.lack_of_space]):
             click.echo(shown(line))
     if losses or not plan.is_possible:
         raise SystemExit(CommandExit.INCOMPLETE)

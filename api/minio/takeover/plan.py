@@ -78,7 +78,7 @@ class Space:
     def __str__(self) -> str:
         names = ", ".join(str(outer_folder(one)) for one in self.folders)
         needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
-        return f"{needed} needed and {free} free in {names}, where {reserve} must stay free"
+        return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}"
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
@@ -256,6 +256,7 @@ def require_accepted_change(fingerprint: str, folders: Sequence[Path]) -> None:
         raise Refused(
             "MinioChanged",
             "MinIO's data has changed since the takeover, so there are two states. To serve Trilith's state without "
-            f"MinIO's changes, set {VARIABLE}={value}. To take over MinIO's state again, without all that clients "
-            f"have written to Trilith, move away {shlex.join(map(str, folders))}",
+            f"MinIO's changes, set {VARIABLE}={value}; that is the choice if only an export has changed MinIO. To take "
+            "over MinIO's state again, without all that clients have written to Trilith, move away "
+            f"{shlex.join(map(str, folders))}",
         )

@@ -57,7 +57,8 @@ def follow_changes(run, here, there, facts):
     report = run(code=8)
     assert (report["sent"], report["retagged"], report["only_at_target"], len(report["left_out"])) == (0, 1, 1, 1)
     assert not read(there, "policy")
-    assert run("--delete", "--plan")["surplus"]["count"] == 2
+    plan = run("--delete", "--plan")
+    assert (plan["surplus_versions"]["count"], [*plan["surplus"]["first"]]) == (1, ["tags of box"])
     assert run("--delete", "--yes")["deleted"] == 1
     assert (facts(there), read(there, "tagging")) == (facts(here), "")
     assert run()["equal"] == 5
