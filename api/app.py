@@ -253,7 +253,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         data.buffers,
     )
     router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
-    browsers = Browsers(router, config.s3, process.ports)
+    browsers = Browsers(router, config.s3, process.ports, operations.buckets)
     edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
 
@@ -293,7 +293,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
         **vars(data),
-        object=PortApp(port, health("object"), router.is_s3),
+        object=PortApp(port, health("object"), browsers.is_s3),
         connections=connections,
         request_limit=limit,
         rates=places.rates,

@@ -6,16 +6,26 @@ from contextlib import suppress
 from copy import replace
 from urllib.parse import urlsplit
 
+from hypercorn.typing import HTTPScope
+
+from api.access.call import Call
+from api.access.principal import ANONYMOUS
 from api.http.messages import Handler, Request, Response, parse_query
 from api.http.ports import PortName
 from api.http.sandbox import sandbox_for
+from api.operations.buckets import Buckets
+from api.operations.names import may_exist
 from api.router import Router
 from api.s3.auth.signature import is_signed
-from api.s3.protocol.address import host_name
+from api.s3.protocol.address import PathStyleHost, bucket_of_host, host_name
 from cluster.config import S3Config
-from cluster.errors import Refused
+from cluster.errors import Refused, suppress_refused
+from metaraft.protocol.bucket_snapshots import SUFFIX
 
 _TO_CONSOLE = frozenset({b"/", b"/index.html", b"/minio", b"/minio/", b"/minio/login"})
+
+_OF_SERVICE = frozenset({"x-id", "max-buckets", "continuation-token", "bucket-region", "Action"})
+"""Parameters of a request for `/` that do not show it to be meant for a bucket."""
 
 _PUBLIC_HOST = re.compile(r"[\w.-]+\.[a-z][\w-]*(:80|:443)?")
 """A proxy's upstream has an address, a name without a dot, or another port."""
@@ -24,7 +34,8 @@ _PUBLIC_HOST = re.compile(r"[\w.-]+\.[a-z][\w-]*(:80|:443)?")
 class Browsers:
     """`handle` takes the place of the router's. `ports` has the numbers of this process's ports."""
 
-    def __init__(self, router: Router, section: S3Config, ports: Mapping[PortName, int]) -> None:
+    def __init__(self, router: Router, section: S3Config, ports: Mapping[PortName, int], buckets: Buckets) -> None:
+        self._buckets = buckets
         self._router = router
         self._section = section
         self._ports = ports
@@ -47,8 +58,38 @@ class Browsers:
         has_own_name = not console.path.strip("/") and _PUBLIC_HOST.fullmatch(host)
         return not (is_public_url or has_own_name or self._router.is_of_bucket(request.headers))
 
-    def _like_minio(self, request: Request) -> Awaitable[Response]:
+    def is_s3(self, scope: HTTPScope) -> bool:
+        """As `Router.is_s3`, for the path of a health check. MinIO serves these checks at any name of this machine."""
+        if self._section.like_minio and scope["raw_path"].startswith(b"/minio/"):
+            kept = [one for one in scope["headers"] if one[0] != b"host" or not self._local_name(one[1].decode())]
+            scope = {**scope, "headers": kept}
+        return self._router.is_s3(scope)
+
+    def _local_name(self, host: str) -> str:
+        """The NAME of `NAME.localhost`, unless a setting says what the host stands for."""
+        name = bucket_of_host(host, self._section.domains)
+        is_local = host_name(host) == f"{name}.localhost" and "localhost" not in self._section.domains
+        return name if name and is_local and not self._router.names_website({"host": host}) else ""
+
+    async def _at_local_name(self, request: Request) -> Response:
+        """Proxies give MinIO names such as `minio.localhost`, with the bucket in the path. SDKs put a bucket in front
+        of `localhost`. So the name is that of a bucket if the bucket exists, or if the request has no other."""
+        name, is_bucket = self._local_name(host := request.headers["host"]), False
+        if request.path == b"/":
+            parameters = {item.partition(b"=")[0].decode("latin-1") for item in request.query.split(b"&") if item}
+            is_bucket = request.method not in ("GET", "POST") or not parameters <= _OF_SERVICE
+        if not is_bucket and (may_exist(name) or name.endswith(SUFFIX)):
+            with suppress_refused("NoSuchBucket"):
+                await self._buckets.find(name, Call(ANONYMOUS, request.deadline, request.request_id))
+                is_bucket = True
+        if name and not is_bucket:
+            request = replace(request, headers={**request.headers, "host": PathStyleHost(host)})
+        return await self._like_minio(request, is_resolved=True)
+
+    def _like_minio(self, request: Request, *, is_resolved: bool = False) -> Awaitable[Response]:
         headers = request.headers
+        if not is_resolved and "host" in headers and ".localhost" in headers["host"]:
+            return self._at_local_name(request)
         if "authorization" in headers:
             if headers["authorization"][:3] == "AWS" or not _has_foreign_credentials(request):
                 return self._router.handle(request)
@@ -87,8 +128,7 @@ def _has_foreign_credentials(request: Request) -> bool:
     if request.path.startswith(b"/minio/"):  # a scrape has a JWT too
         return False
     scheme, _, value = request.headers["authorization"].lower().partition(" ")
-    is_web_token = scheme == "bearer" and ":" not in value and value.count(".") == 2  # RFC 7519
-    return is_web_token or (scheme in ("basic", "bearer") and is_signed("", request.query))
+    return (scheme == "bearer" and ":" not in value) or is_signed("", request.query)  # our own have ACCESS:SECRET
 
 
 def _readable(query: bytes) -> bytes:

@@ -81,13 +81,14 @@ class Router:
         """Whether a request belongs to S3 or a website whatever its path: by its host or signature, or as preflight."""
         headers = _headers(scope)
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
-        return is_preflight or self._is_s3(scope["query_string"], headers) or self._names_website(headers)
+        return is_preflight or self._is_s3(scope["query_string"], headers) or self.names_website(headers)
 
     def is_of_bucket(self, headers: Mapping[str, str]) -> bool:
         """Whether the host of a request stands for one bucket, or for its website."""
-        return self._names_bucket(headers) or self._names_website(headers)
+        return self._names_bucket(headers) or self.names_website(headers)
 
-    def _names_website(self, headers: Mapping[str, str]) -> bool:
+    def names_website(self, headers: Mapping[str, str]) -> bool:
+        """Whether the host of a request is that of a website."""
         return self._website.bucket_of(headers.get("host", "")) is not None
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
@@ -98,7 +99,7 @@ class Router:
 
     def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
         signed = is_signed(headers.get("authorization", ""), query)
-        if not signed and self._names_website(headers):
+        if not signed and self.names_website(headers):
             return self._website
         if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
             return self.iam

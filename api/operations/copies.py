@@ -18,7 +18,7 @@ from api.encryption.choice import Choice, chosen
 from api.encryption.cipher import Checksums, has_sealed
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
-from api.http.version_ids import in_commit_key
+from api.http.version_ids import in_commit_key, which_id
 from api.kms.names import key_name
 from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
@@ -112,7 +112,8 @@ class Copies(Reads):
             try:
                 if origin is None:
                     done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
-                    return Written.of(target, done, encryption=self._keys.shown_for(choice))
+                    written = Written.of(target, done, encryption=self._keys.shown_for(choice))
+                    return replace(written, source_version_id=source.version and which_id(source.version))
                 shares = is_durable and may_share(origin.found.version, source_key, choice, algorithm)
                 copy = self._share_chunks if shares else self._copy_bytes
                 written = await copy(origin, command, choice, algorithm, renewed, commit_key)

@@ -136,11 +136,13 @@ class Uploads:
         condition: Condition,
         call: Call,
         encryption: Choice | None = None,
+        content: tuple[object, ...] = (),
     ) -> Written:
         """Write the object from `parts`, whose numbers must ascend, and discard the others. None means all parts.
 
         `size`, `checksum` and `checksum_type` are what the client expects of the whole object; a composite checksum
         comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result.
+        `content` defines the request for that key, if a retry has another upload.
 
         `encryption` has the client's key. An upload with such a key can be completed without it, unless the upload or
         the request has a checksum of the object. The parts are then matched by ETag, and the object gets no checksum.
@@ -153,7 +155,7 @@ class Uploads:
             check_order(parts)
             object_etag(parts)  # refuse invalid ETags before any query
         expected = WholeExpected(size, checksum, checksum_type)
-        content = (upload_id, None if parts is None else tuple(parts), expected, condition)
+        content = content or (upload_id, None if parts is None else tuple(parts), expected, condition)
         commit_key = call.commit_key("CompleteUpload", bucket, key, content)
         while True:
             try:

@@ -28,6 +28,7 @@ from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
 from api.s3.minio.extension import Extension
 from api.s3.minio.forced_deletes import ForcedDeletes
+from api.s3.minio.large_puts import LargePuts
 from api.s3.objects.attributes import AttributesHandler
 from api.s3.objects.copy import CopyHandler
 from api.s3.objects.delete_many import DeleteObjectsHandler
@@ -106,7 +107,7 @@ def s3_components(
         now,
         section.like_minio,
     )
-    authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now)
+    authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now, like_minio=section.like_minio)
     originals = Originals(operations.meta, authorizer)
     return Components(
         originals=originals,
@@ -139,7 +140,8 @@ def s3_components(
 
 def _extensions(operations: Operations, new_objects: NewObjects, limits: Limits) -> Mapping[str, Extension]:
     authorizer = new_objects.acls.access.authorizer
-    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles)
+    large_puts = LargePuts(operations, limits)
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles, large_puts)
     deletes = ForcedDeletes(operations, authorizer)
 
     async def put(request: S3Request, ordinary: Handler) -> Response:
@@ -159,8 +161,8 @@ def object_handlers(
 ) -> Mapping[str, Handler]:
     """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
     acls, authorizer = new_objects.acls, new_objects.acls.access.authorizer
-    lifecycles = operations.lifecycles
-    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles)
+    lifecycles, large_puts = operations.lifecycles, LargePuts(operations, limits)
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles, large_puts)
     downloads = DownloadHandlers(operations.objects, lifecycles, authorizer)
     tagging = TaggingHandlers(operations.objects, authorizer)
     object_acls = ObjectAclHandlers(operations.objects, acls)

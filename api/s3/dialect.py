@@ -5,6 +5,7 @@ the caller; the bucket owner that the client expects; unsupported features, whic
 handler runs.
 """
 
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -21,9 +22,10 @@ from api.http.conditions import CONDITION_HEADERS
 from api.http.messages import Request, Response, parse_query
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
-from api.operations.names import decode_key
+from api.operations.names import decode_key, may_exist
 from api.operations.values import maybe_upload_id
 from api.s3.auth.authentication import SignatureAuthentication
+from api.s3.auth.signature import is_signed
 from api.s3.buckets.listening import Listening, is_listening
 from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
@@ -46,12 +48,16 @@ from api.s3.protocol.request import Authenticated, Handler, S3Request
 from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import FORCE_DELETE, SNOWBALL, not_implemented, refuse_unsupported
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.bucket_snapshots import SUFFIX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 _WITHOUT_ORIGIN = (("vary", "Origin"),)
 """Otherwise a cache would serve a response without CORS headers to a page that needs them (Fetch, 'CORS protocol and
 HTTP caches'). It is sent whether or not the bucket has rules, which saves reading them."""
+
+_FORMER_BUCKET = re.compile(r"[A-Za-z0-9._-]{3,255}")
+"""The names that buckets of Amazon S3 could get until 2018. It answers NoSuchBucket for them."""
 
 _DECIDED_BY_BODY = {
     "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
@@ -104,6 +110,8 @@ class S3Dialect:
             response = await self._dispatch(request, shows_missing=shows_missing)
         except TrilithError as error:
             self._note_attempt(request)
+            if error.code == "NoSuchBucket" and not shows_missing:
+                error = self._for_missing_bucket(error, request)
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
             response = await self._with_cors(request, response)
@@ -118,6 +126,16 @@ class S3Dialect:
     def _error_response(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         resource = path.decode("latin-1")
         return error_response(error, request_id, self._components.host_id, resource, head=method == "HEAD")
+
+    def _for_missing_bucket(self, error: TrilithError, request: Request) -> TrilithError:
+        """The error for a name that no bucket can have. MinIO also hides from anonymous callers which buckets exist."""
+        name, like_minio = (self._address(request).bucket or b"").decode(errors="replace"), self._components.like_minio
+        if not (may_exist(name) or name.endswith(SUFFIX) or (not like_minio and _FORMER_BUCKET.fullmatch(name))):
+            return Refused("InvalidBucketName", "The specified bucket is not valid.", detail={"bucket": name[:255]})
+        is_anonymous = not is_signed(request.headers.get("authorization", ""), request.query)
+        if like_minio and is_anonymous and request.notes.operation not in ("Preflight", "PostObject"):
+            return Refused("AccessDenied", "Access Denied")
+        return error
 
     def _note_attempt(self, request: Request) -> None:
         """Note action and resource of a request that failed before any decision, as far as they can be parsed."""

@@ -324,17 +324,26 @@ _REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
 
 def response_head(status: int, headers: Headers, date: str, *, close: bool) -> bytes:
     """The head of a response as bytes. Asserts as `header_lines`."""
-    lines = header_lines((*headers, ("date", date)))
-    end = b"connection: close\r\n" if close else b""
-    return b"HTTP/1.1 %d %b\r\n%b%b\r\n" % (status, _REASONS.get(status, b""), lines, end)
+    own = (("date", date), ("connection", "close")) if close else (("date", date),)
+    return b"HTTP/1.1 %d %b\r\n%b\r\n" % (status, _REASONS.get(status, b""), header_lines((*headers, *own)))
 
 
 def header_lines(headers: Headers) -> bytes:
     """The lines of these headers. Asserts that no header has a line end, which would be our own bug."""
-    lines = "\r\n".join((*map(": ".join, headers), "")).encode()
+    names, values = zip(*headers, strict=True) if headers else ((), ())
+    lines = (_template(names) % values).encode()
     if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
         raise AssertionError("a header of a response has a line end or NUL")
     return lines
+
+
+@lru_cache(maxsize=64)
+def _template(names: tuple[str, ...]) -> str:
+    """The lines with `%s` for each value. A response of S3 has its names as Amazon S3 spells them, because clients such
+    as libs3 and Fluent Bit compare names by their case: the standard ones are capitalized, and its own are not."""
+    if "x-amz-id-2" in names:
+        names = tuple("ETag" if one == "etag" else one if one.startswith("x-") else one.title() for one in names)
+    return "".join(f"{name.replace('%', '%%')}: %s\r\n" for name in names)
 
 
 LAST_CHUNK = b"0\r\n\r\n"

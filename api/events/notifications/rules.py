@@ -43,16 +43,23 @@ _NO_READS = "; reads cause no events, so leave them out, as in `mc event add --e
 
 _TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
 
-_UNSENT_OF_MINIO = (
-    "s3:ObjectAccessed:",
-    "s3:ObjectCreated:PutLegalHold",
-    "s3:ObjectRemoved:DeleteAllVersions",
-    "s3:ObjectRemoved:NoOP",
-    "s3:ObjectTransition:Failed",
-    "s3:Replication:",
-    "s3:Scanner:",
+_UNSENT_OF_MINIO = tuple(
+    f"s3:{group}:{name}"
+    for group, names in {
+        "ObjectAccessed": "Get GetRetention GetLegalHold Head Attributes",
+        "ObjectCreated": "PutLegalHold",
+        "ObjectRemoved": "DeleteAllVersions NoOP",
+        "ObjectTransition": "Failed",
+        "LifecycleDelMarkerExpiration": "Delete",
+        "Replication": "OperationFailedReplication OperationCompletedReplication OperationMissedThreshold "
+        "OperationReplicatedAfterThreshold OperationNotTracked",
+        "Scanner": "ManyVersions LargeVersions BigPrefix",
+        "BucketCreated": "*",
+        "BucketRemoved": "*",
+    }.items()
+    for name in names.split()
 )
-"""The beginnings of MinIO's types that are never sent. `mc event add` asks for reads by default."""
+"""MinIO's types that are never sent. `mc event add` and `mc watch` ask for reads by default."""
 
 _REPEATED = (
     "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or overlapping "
@@ -165,6 +172,11 @@ def is_supported(event: str) -> bool:
     return event != "s3:*" and (any(selects(event, name) for name in _TYPES) or bool(kinds_of([event], MINIO_EVENTS)))
 
 
+def is_known(event: str) -> bool:
+    """Whether S3 or MinIO has a type of event, even if it is never sent here."""
+    return is_supported(event) or (event != "s3:*" and any(selects(event, name) for name in _UNSENT_OF_MINIO))
+
+
 def invalid(message: str, name: str, value: str) -> Refused:
     """The error for the element `name` of a configuration."""
     return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
@@ -175,9 +187,9 @@ def _check_rule(rule: Rule) -> None:
         raise invalid(f"An ID has 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id)
     if not 0 < len(rule.events) <= 2 * len(_TYPES):
         raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
-    tolerated = _UNSENT_OF_MINIO if rule.is_for_minio and any(map(is_supported, rule.events)) else ()
+    is_allowed = is_known if rule.is_for_minio and any(map(is_supported, rule.events)) else is_supported
     for event in rule.events:
-        if not is_supported(event) and not event.startswith(tolerated):
+        if not is_allowed(event):
             reads = _NO_READS if event.startswith("s3:ObjectAccessed") else ""
             raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
     names = [name.lower() for name, _ in rule.filters]

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cluster.errors import Refused
-from cluster.typed_files import read_secret, read_text
+from cluster.typed_files import UnusableFile, read_bytes, read_secret, read_text
 
 PREFIX = "MINIO_"
 
@@ -133,9 +133,17 @@ def _is_missing(file: Path) -> bool:
 
 def _assignments(file: Path) -> dict[str, str]:
     found = {}
-    for number, line in enumerate(map(str.strip, read_text(file).splitlines()), 1):
+    try:
+        text = read_text(file)
+    except UnusableFile:  # an editor on Windows saves comments in its code page
+        text = read_bytes(file).decode("utf-8-sig", errors="surrogateescape")
+    for number, line in enumerate(map(str.strip, text.splitlines()), 1):
+        if not line or line.startswith("#"):
+            continue
+        if "\0" in line or line != line.encode(errors="replace").decode():
+            raise Refused("BadConfig", f"line {number} of {file} is not UTF-8; save the file as UTF-8")
         if match := _ASSIGNMENT.fullmatch(line):
             found[match[1]] = match[3]
-        elif line and not line.startswith("#"):
+        else:
             raise Refused("BadConfig", f"line {number} of {file} is not like NAME=VALUE")
     return found

@@ -20,6 +20,7 @@ from api.s3.auth.post_signature import PostClaim
 from api.s3.auth.presigned import with_hoisted
 from api.s3.auth.signature import parse, verify
 from api.s3.auth.signed_body import Body, open_body
+from api.s3.minio.values import plain_query
 from api.s3.protocol.request import Authenticated
 from cluster.errors import Refused
 
@@ -70,22 +71,40 @@ class SignedPayload:
 class SignatureAuthentication:
     """Authenticates requests by AWS signatures of Version 4 and, with `v2`, Version 2."""
 
-    def __init__(self, keys: Keys, *, v2: bool, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, keys: Keys, *, v2: bool, now: Callable[[], float] = time.time, like_minio: bool = False) -> None:
         self._keys = keys
+        self._like_minio = like_minio
         self._v2 = v2
         self._now = now
 
     async def authenticate(self, request: Request, bucket: str | None) -> Authenticated:
         """The sender and the body. `bucket` is the one in the Host header. Raises Refused, Unavailable, Corrupt."""
-        return await self._verify(parse(request, v2=self._v2), request, bucket)
+        try:
+            claim = parse(request, v2=self._v2, like_minio=self._like_minio)
+        except Refused:
+            if not self._like_minio:
+                raise
+            return await self._with_plain_query(request, bucket)
+        if self._like_minio and isinstance(claim, ClaimV2):
+            return await self._with_plain_query(request, bucket)
+        return await self._verify(claim, request, bucket)
+
+    async def _with_plain_query(self, request: Request, bucket: str | None) -> Authenticated:
+        """MinIO ignores an application's own parameters, which may repeat. Version 4 signs them, and 2 does not."""
+        plain = replace(request, query=plain_query(request.query))
+        claim = parse(plain, v2=self._v2, like_minio=True)
+        return await self._verify(claim, plain, bucket, None if isinstance(claim, ClaimV2) else request)
 
     async def authenticate_control(self, request: Request) -> Authenticated:
         """As `authenticate`, for S3 Control: only Version 4 counts, and the query may repeat a parameter if the
         signature is in the header. The signature still covers the query."""
-        claim = parse(replace(request, query=b"") if "authorization" in request.headers else request)
-        return await self._verify(claim, request, None)
+        signed = replace(request, query=b"") if "authorization" in request.headers else request
+        return await self._verify(parse(signed, like_minio=self._like_minio), request, None)
 
-    async def _verify(self, claim: Claim | None, request: Request, bucket: str | None) -> Authenticated:
+    async def _verify(
+        self, claim: Claim | None, request: Request, bucket: str | None, sent: Request | None = None
+    ) -> Authenticated:
+        """`sent` is the request that was signed, if `request` has a shorter query."""
         if claim is None:
             if (ticket := current_ticket.get()) is not None:
                 await ticket.enter(request)
@@ -94,7 +113,7 @@ class SignatureAuthentication:
         known, verified = await match_key(
             self._keys,
             claim,
-            lambda secret: verify(claim, request, secret, self._now(), virtual_bucket=bucket),
+            lambda secret: verify(claim, sent or request, secret, self._now(), virtual_bucket=bucket),
             request,
         )
         body = open_body(request, verified.payload, verified.chunk_key)

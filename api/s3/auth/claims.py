@@ -17,7 +17,8 @@ _IN_HEADER: Final = "REST-HEADER"
 class ClaimV4:
     """Signature Version 4. `timestamp` is the signed text, `signed_at` the same time in Unix seconds.
 
-    `expires_s` is the lifetime of a presigned URL, None for a signature in the Authorization header.
+    `expires_s` is the lifetime of a presigned URL, None for a signature in the Authorization header. `covers_md5`:
+    the signature must cover a Content-MD5.
     """
 
     access_key: str
@@ -30,6 +31,7 @@ class ClaimV4:
     payload: Payload
     expires_s: int | None = None
     token: str = field(default="", repr=False)
+    covers_md5: bool = False
 
 
 @record

@@ -52,7 +52,9 @@ def is_presigned(parameters: Mapping[str, str]) -> bool:
     return not _SIGNALS.isdisjoint(map(str.lower, parameters))
 
 
-def parse_presigned(request: Request, parameters: Mapping[str, str], services: tuple[str, ...] = S3_ALONE) -> ClaimV4:
+def parse_presigned(
+    request: Request, parameters: Mapping[str, str], services: tuple[str, ...] = S3_ALONE, *, like_minio: bool = False
+) -> ClaimV4:
     """Parse the signature in a query.
 
     Raises Refused (AuthorizationQueryParametersError, InvalidArgument, AccessDenied).
@@ -69,7 +71,9 @@ def parse_presigned(request: Request, parameters: Mapping[str, str], services: t
     signed_at = parse_timestamp(timestamp)
     if signed_at is None:
         raise Refused(_CODE, "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
-    access_key, scope = parse_credential(parameters["X-Amz-Credential"], _CODE, _CREDENTIAL, services=services)
+    access_key, scope = parse_credential(
+        parameters["X-Amz-Credential"], _CODE, _CREDENTIAL, services=services, like_minio=like_minio
+    )
     check_scope_date(scope, timestamp, _CODE, _CREDENTIAL)
     in_query = {name.lower(): value for name, value in parameters.items()}.get(HEADER)
     payload_hash = in_query or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
@@ -89,6 +93,7 @@ def parse_presigned(request: Request, parameters: Mapping[str, str], services: t
         payload_hash=payload_hash,
         payload=payload,
         expires_s=expires_s,
+        covers_md5=not like_minio,
     )
 
 
@@ -96,7 +101,7 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
     """Raises Refused (AccessDenied) after the end of a URL's lifetime, and before its start by more than SKEW_S_MAX."""
     expires_at = signed_at + expires_s
     times = {"Expires": iso(expires_at), "ServerTime": iso(now)}
-    if now > expires_at:
+    if now > expires_at or not expires_s:
         raise Refused("AccessDenied", "Request has expired", detail={"X-Amz-Expires": str(expires_s), **times})
     if signed_at - now > SKEW_S_MAX:
         raise Refused("AccessDenied", "Request is not valid yet", detail={"X-Amz-Date": iso(signed_at), **times})
@@ -143,8 +148,6 @@ def _expires(text: str) -> int:
     expires_s = int(text)
     if expires_s < 0:
         raise Refused(_CODE, "X-Amz-Expires must be non-negative")
-    if expires_s == 0:
-        raise Refused(_CODE, "X-Amz-Expires must be at least 1 second")
     if expires_s > EXPIRES_S_MAX:
         raise Refused(
             _CODE,

@@ -20,11 +20,12 @@ from api.s3.auth import signature_v2
 from api.s3.auth.canonical_request import canonical_requests
 from api.s3.auth.claims import Claim, ClaimV2, ClaimV4
 from api.s3.auth.payload import HEADER as PAYLOAD_HEADER
-from api.s3.auth.payload import Chunked, Payload, parse_payload
+from api.s3.auth.payload import UNSIGNED_PAYLOAD, Chunked, Payload, parse_payload
 from api.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
 from api.s3.auth.proxied import before_proxies, proxy_hint
 from api.s3.auth.signing_key import (
     ALGORITHM,
+    EMPTY_SHA256,
     S3_ALONE,
     TOKEN,
     ChunkKey,
@@ -72,9 +73,12 @@ def is_signed(authorization: str, query: bytes) -> bool:
     return is_presigned(parameters) or signature_v2.is_presigned(parameters)
 
 
-def parse(request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_ALONE) -> Claim | None:
+def parse(
+    request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_ALONE, like_minio: bool = False
+) -> Claim | None:
     """Parse the signature of a request, None if it has none (anonymous). `v2`: Signature Version 2 is allowed too.
-    `services`: those that the request may be signed for.
+    `services`: those that the request may be signed for. `like_minio`: the region may be empty, a request without a
+    body needs no x-amz-content-sha256, and the holder of a presigned URL may add a Content-MD5.
 
     Raises Refused: AuthorizationHeaderMalformed, AuthorizationQueryParametersError, AccessDenied, InvalidArgument,
     InvalidRequest, InvalidToken.
@@ -92,10 +96,13 @@ def parse(request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_
         )
     if authorization:
         scheme, _, rest = authorization.partition(" ")
-        claim = _parse_v4(request, rest, services) if scheme == ALGORITHM else _parse_v2(request, scheme, rest, v2=v2)
+        if scheme == ALGORITHM:
+            claim: Claim = _parse_v4(request, rest, services, like_minio)
+        else:
+            claim = _parse_v2(request, scheme, rest, v2=v2)
         token = session_token(request.headers, parameters) if parameters else request.headers.get(TOKEN, "")
     elif in_v4:
-        claim = parse_presigned(request, parameters, services)
+        claim = parse_presigned(request, parameters, services, like_minio=like_minio)
         token = session_token(parameters, request.headers)
     elif in_v2:
         if not v2:
@@ -130,25 +137,26 @@ def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
     raise Refused("InvalidArgument", "Unsupported Authorization Type", detail={"ArgumentName": "Authorization"})
 
 
-def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4:
+def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio: bool) -> ClaimV4:
     headers = request.headers
     before, name, after = text.rpartition("Signature=")
     provided, comma, others = after.partition(",")
     if not (provided := provided.rstrip()):
         raise _incomplete()
     access_key, scope, signed_headers, timestamp, signed_at = _parse_shared(
-        f"{before}{name}{comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services
+        f"{before}{name}{comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services, like_minio
     )
-    payload_hash = headers.get(PAYLOAD_HEADER)
+    payload_hash = headers.get(PAYLOAD_HEADER, EMPTY_SHA256 if like_minio and request.length == 0 else None)
     if payload_hash is None:
         raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
     names = parse_signed_headers(signed_headers, _CODE, _MALFORMED)
-    return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, parse_payload(payload_hash))
+    payload = parse_payload(payload_hash or UNSIGNED_PAYLOAD if like_minio else payload_hash)
+    return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, payload)
 
 
 @lru_cache(maxsize=64)
 def _parse_shared(
-    text: str, amz_date: str | None, date: str, services: tuple[str, ...]
+    text: str, amz_date: str | None, date: str, services: tuple[str, ...], like_minio: bool
 ) -> tuple[str, Scope, str, str, float]:
     """What a client's requests of one second share: access key, scope, signed headers, and the time as signed and in
     Unix seconds. The Date header counts if there is no x-amz-date.
@@ -159,7 +167,9 @@ def _parse_shared(
     parts = {name: value for name, _, value in (item.strip().partition("=") for item in items)}
     if len(items) != 3 or not parts.get("Credential") or not parts.get("SignedHeaders") or parts.get("Signature") != "":
         raise _incomplete()
-    access_key, scope = parse_credential(parts["Credential"], _CODE, _MALFORMED, services=services)
+    access_key, scope = parse_credential(
+        parts["Credential"], _CODE, _MALFORMED, services=services, like_minio=like_minio
+    )
     signed_at = parse_time(date) if amz_date is None else parse_timestamp(amz_date)
     if signed_at is None:
         raise missing_date()
@@ -212,7 +222,7 @@ def _check_coverage(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str
     unsigned = [
         name
         for name in names
-        if (name != "content-md5" or claim.expires_s is not None)
+        if (name != "content-md5" or claim.covers_md5)
         and not (name == PAYLOAD_HEADER and headers[name] == claim.payload_hash)
     ]
     if unsigned:

@@ -139,11 +139,17 @@ S3_ALONE = ("s3",)
 
 
 def parse_credential(
-    text: str, code: str, prefix: str, detail: dict[str, str] | None = None, services: tuple[str, ...] = S3_ALONE
+    text: str,
+    code: str,
+    prefix: str,
+    detail: dict[str, str] | None = None,
+    services: tuple[str, ...] = S3_ALONE,
+    *,
+    like_minio: bool = False,
 ) -> tuple[str, Scope]:
     """Access key and scope of `KEY/yyyymmdd/region/SERVICE/aws4_request`; the key itself may contain slashes.
 
-    Raises Refused (`code`) with S3's messages, each after `prefix`.
+    With `like_minio` the region may be empty. Raises Refused (`code`) with S3's messages, each after `prefix`.
     """
 
     def malformed(why: str) -> Refused:
@@ -159,7 +165,7 @@ def parse_credential(
         raise malformed(
             f'incorrect date format "{date[:40]}". This date in the credential must be in the format "yyyyMMdd".'
         )
-    if not region and service in S3_ALONE:  # clients of MinIO sign for STS without a region
+    if not region and service in S3_ALONE and not like_minio:  # clients of MinIO sign for STS without a region
         raise malformed("a non-empty region must be provided in the credential.")
     if service not in services:
         raise malformed(f'incorrect service "{service[:40]}". This endpoint belongs to "{services[0]}".')

@@ -24,7 +24,7 @@ from api.s3.formats.tagging import parse_tags
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.permissions.originals import Originals
 from api.s3.protocol import xml
-from api.s3.protocol.documents import read_body, read_document
+from api.s3.protocol.documents import parse_document, read_body, read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
 from api.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
@@ -36,6 +36,7 @@ BUCKETS_LISTED_MAX = 10_000
 """The most buckets in one response (S3: ListBuckets, max-buckets)."""
 
 _LIST = "s3:ListAllMyBuckets"
+_CREATION = "CreateBucketConfiguration"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +102,7 @@ class BucketHandlers:
         Raises Refused (AccessDenied, BucketAlreadyExists, BucketAlreadyOwnedByYou, ...).
         """
         body = await read_body(request)
-        constraint, tags = _configuration(xml.parse(body, "CreateBucketConfiguration")) if body else ("", {})
+        constraint, tags = _configuration(parse_document(request, body, _CREATION)) if body else ("", {})
         access = await self.new_buckets.authorize(request, constraint, tags)
         region = self.regions.parse_constraint(constraint)
         try:
@@ -140,7 +141,11 @@ class BucketHandlers:
     async def head(self, request: S3Request) -> Response:
         """Whether the bucket exists, and its region."""
         bucket = await self._find(request)
-        headers = [("x-amz-access-point-alias", "false"), (ACCEPTS_REPLICAS, "true")]
+        headers = [
+            ("content-type", "application/xml"),
+            ("x-amz-access-point-alias", "false"),
+            (ACCEPTS_REPLICAS, "true"),
+        ]
         if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
             headers.append((KEEPS_PAST, "true"))
         if KEEPS_ORIGINALS in request.headers:

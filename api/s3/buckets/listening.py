@@ -20,7 +20,7 @@ from api.access.authorizer import MISSING, Authorizer
 from api.access.call import Call
 from api.access.principal import Context
 from api.events.changed_versions import changed_version
-from api.events.notifications.rules import wildcard_filter
+from api.events.notifications.rules import invalid, is_known, wildcard_filter
 from api.events.records import EventSource, event_record, kinds_of, minio_metadata
 from api.http.messages import Request, Response
 from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION
@@ -76,13 +76,17 @@ class Listening:
         request.notes.operation = OPERATION
         sender = await self._authentication.authenticate_control(request)  # the query repeats `events`
         pairs = parse_qsl(request.query.decode("latin-1"))
-        kinds = kinds_of(value for key, value in pairs if key == "events")
+        events = [value for key, value in pairs if key == "events"]
+        kinds = kinds_of(events)
         start, end = dict(pairs).get("prefix", ""), dict(pairs).get("suffix", "")
         prefix, matches = start.partition("*")[0], wildcard_filter(start, end)
         call = Call(sender.principal, request.deadline, request.request_id, notes=request.notes)
         facts = partial(request_facts, request, OPERATION, {"prefix": prefix}, sender.signature, self._now())
         context = Context(request.client, facts)
         await self._authorizer.require("s3:ListBucket", name, "", call, context)
+        for event in events:
+            if event != "s3:*" and not is_known(event):
+                raise invalid("A specified event is not supported for notifications.", "events", event)
         if not kinds or len(start.encode()) > KEY_BYTES_MAX:
             message = f"`events` must select changes of objects, and a prefix has at most {KEY_BYTES_MAX} bytes"
             raise Refused("InvalidArgument", message)

@@ -102,7 +102,7 @@ def uploads(
     request: S3Request, parameters: ListParameters, key_marker: str, id_marker: str, found: UploadsFound
 ) -> bytes:
     """`ListMultipartUploadsResult`."""
-    next_markers = ""
+    next_markers = xml.element("NextKeyMarker", "") + xml.element("NextUploadIdMarker", "")  # S3 always has both
     if found.next_after is not None:
         key, raw_id = found.next_after
         next_id = upload_id(raw_id)

@@ -62,7 +62,7 @@ async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Ha
         return await ordinary(request)
     admit_extension(request, SNOWBALL)
     refuse_version_id(request.query)
-    archives.check_size(body_size(request.payload, handlers.limits))
+    archives.check_size(body_size(request.payload, handlers.limits.put_bytes_max))
     expected = expected_digests(request.headers, request.payload, ())
     with _memory.buffer() as sent, _memory.buffer() as unpacked:
         digests = await receive(request.payload, expected, _memory, sent, archives.ARCHIVE_BYTES_MAX)

@@ -26,7 +26,7 @@ from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
-from api.operations.values import Changes, NewObject, ObjectToCopy
+from api.operations.values import Changes, NewObject, ObjectToCopy, Written
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import (
     REDIRECT,
@@ -119,6 +119,7 @@ class CopyHandler:
             *encryption_headers(written.encryption, with_context=True),
             *expiration_headers(await self.lifecycles.of_written(written, request.call)),
             *version_headers(written.source_version_id, SOURCE_VERSION),
+            *etag_of_minio(request, written),
         )
 
     async def _check_source(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
@@ -155,6 +156,11 @@ def _replaces(headers: Mapping[str, str], directive: str) -> bool:
         what = "metadata" if directive == _METADATA else "tagging"
         raise invalid_argument(directive, text, f"Unknown {what} directive.")
     return text == "REPLACE"
+
+
+def etag_of_minio(request: S3Request, written: Written) -> list[tuple[str, str]]:
+    """MinIO repeats the ETag of a result as a header, which scripts read."""
+    return [("etag", f'"{written.etag}"')] if request.like_minio else []
 
 
 def copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:

@@ -32,6 +32,7 @@ from api.s3.formats.headers import OVERRIDES, REDIRECT, object_headers, override
 from api.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.formats.replication import replication_headers
+from api.s3.minio.values import plain_range
 from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version, requested_version
@@ -84,6 +85,8 @@ class DownloadHandlers:
         span = None if part is None else _part_span(found, part)
         if range_header is not None and range_applies(given.get("if-range"), version.etag, version.created_ms):
             span = _span(range_header, version.size)
+            if span is None and request.like_minio:
+                span = _span(plain_range(range_header), version.size)
         headers += _content_headers(found, request, part)
         if checksums:
             headers += _checksum_headers(unlocked, part, span)

@@ -48,7 +48,7 @@ class PartHandlers:
             upload,
             number,
             request.payload.body(digested=True),
-            size=body_size(request.payload, self.limits),
+            size=body_size(request.payload, self.limits.put_bytes_max),
             expected=expected_digests(request.headers, request.payload, ()),
             call=request.call,
             encryption=parse_choice(request.request),

@@ -29,6 +29,7 @@ from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.locks import BYPASS, parse_flag
 from api.s3.formats.originals import REVISION
 from api.s3.formats.tagging import parse_tagging_header
+from api.s3.minio.large_puts import LargePuts
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
 from api.s3.protocol.lookup import delete_version, no_such_key, requested_version
@@ -55,12 +56,14 @@ class ObjectHandlers:
     new_objects: NewObjects
     limits: Limits
     lifecycles: Lifecycles
+    large_puts: LargePuts
 
     async def put(self, request: S3Request) -> Response:
         """PutObject."""
         headers, target = request.headers, (request.bucket, request.key)
         refuse_version_id(request.query)
-        size = body_size(request.payload, self.limits)
+        is_large = request.like_minio and (request.payload.size or 0) > self.limits.put_bytes_max
+        size = body_size(request.payload, self.large_puts.bytes_max if is_large else self.limits.put_bytes_max)
         description = describe(headers, self.limits)
         expected = expected_digests(headers, request.payload, DEFAULT)
         new = await self.new_objects.authorize(
@@ -69,7 +72,7 @@ class ObjectHandlers:
         if new.lock not in (None, Lock(hold=False)) and not _may_lock(request):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
-            written = await self.objects.put(
+            written = await (self.large_puts if is_large else self.objects).put(
                 *target,
                 new,
                 request.payload.body(digested=True),
@@ -107,17 +110,17 @@ def _may_lock(request: S3Request) -> bool:
     return is_signed or is_checked(request.headers, request.payload) or request.like_minio
 
 
-def body_size(payload: Payload, limits: Limits) -> int:
+def body_size(payload: Payload, most: int) -> int:
     """The size of the body. Raises Refused (MissingContentLength, EntityTooLarge) before any of it is read."""
     size = payload.size
     if size is None:
         raise Refused("MissingContentLength", "You must provide the Content-Length HTTP header.")
-    if size > limits.put_bytes_max:
+    if size > most:
         raise Refused(
             "EntityTooLarge",
             "Your proposed upload exceeds the maximum allowed size",
-            limit={"put_bytes_max": limits.put_bytes_max},
-            detail={"ProposedSize": str(size), "MaxSizeAllowed": str(limits.put_bytes_max)},
+            limit={"put_bytes_max": most},
+            detail={"ProposedSize": str(size), "MaxSizeAllowed": str(most)},
         )
     return size
 

@@ -25,6 +25,7 @@ from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
 from api.s3.formats.originals import REVISION
 from api.s3.formats.owners import owner_element
+from api.s3.objects.copy import etag_of_minio
 from api.s3.objects.put import describe
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
@@ -104,19 +105,20 @@ class UploadHandlers:
         except Refused as error:
             raise no_such_key(error, request.key) from None
         url = object_url(request.request, self.domains, request.bucket, request.key)
+        # MinIO's SDK for Java loses the ETag of a result that has a checksum which it did not ask for.
+        shows_checksum = not request.like_minio or checksum is not None or any(part.checksums for part in parts)
         elements = [
             xml.element("Location", url),
             xml.element("Bucket", written.bucket),
             xml.element("Key", xml.readable(written.key)),
             xml.element("ETag", f'"{written.etag}"'),
-            elements_of(written.checksums, len(parts)),
+            elements_of(written.checksums, len(parts)) if shows_checksum else "",
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
         expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
         revision = () if request.call.original is None else [(REVISION, str(written.revision))]
-        return xml_response(
-            document, *new_version_headers(written), *expires, *revision, *encryption_headers(written.encryption)
-        )
+        named = *new_version_headers(written), *etag_of_minio(request, written)
+        return xml_response(document, *named, *expires, *revision, *encryption_headers(written.encryption))
 
     async def abort(self, request: S3Request) -> Response:
         """AbortMultipartUpload."""

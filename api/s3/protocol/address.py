@@ -30,6 +30,12 @@ class Address(msgspec.Struct, frozen=True):
     virtual: bool = False
 
 
+class PathStyleHost(str):
+    """The value of a Host header that names no bucket, whatever its form. The signature still covers its text."""
+
+    __slots__ = ()
+
+
 def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
     """The address from the value of a Host header and a raw path."""
     bucket = bucket_of_host(host, domains)
@@ -44,12 +50,12 @@ def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
     return Address(unquote_to_bytes(first), unquote_to_bytes(rest) or None)
 
 
-@lru_cache(maxsize=16)
+@lru_cache(maxsize=16, typed=True)
 def bucket_of_host(host: str, domains: tuple[str, ...]) -> str | None:
     """The bucket in a Host header, None for path style. `domains` are the configured ones."""
     name = host_name(host)
     known = (*domains, *LOCAL_DOMAINS)
-    if name in known:
+    if name in known or isinstance(host, PathStyleHost):
         return None
     for domain in known:
         if name.endswith("." + domain):

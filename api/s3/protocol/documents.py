@@ -3,6 +3,7 @@
 from api.admission.documents import DocumentMemory, document_memory
 from api.admission.places import LARGE_BYTES, take_large_place
 from api.http.digests import ContentDigests, Digester, ExpectedDigests
+from api.s3.minio import documents
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import expected_digests, is_checked
 from api.s3.protocol.request import Payload, S3Request
@@ -12,6 +13,12 @@ from cluster.limits import KIB
 DOCUMENT_BYTES_MAX = 256 * KIB
 """The default; 50 tags written in character references have 192 KiB."""
 
+_ROOTS_OF_SDKS = {
+    "CompleteMultipartUpload": ("CompletedMultipartUpload", "MultipartUpload"),
+    "LegalHold": ("ObjectLockLegalHold",),
+}
+"""Other names of root elements, which released SDKs of AWS send to Amazon S3."""
+
 
 async def read_document(
     exchange: S3Request, root: str, *, checked: bool = False, of_object: bool = False, most: int = DOCUMENT_BYTES_MAX
@@ -20,7 +27,13 @@ async def read_document(
     body = await read_body(exchange, checked=checked, of_object=of_object, most=most)
     if not body:
         raise Refused("MissingRequestBodyError", "Request Body is empty")
-    return xml.parse(body, root)
+    return parse_document(exchange, body, root)
+
+
+def parse_document(exchange: S3Request, body: bytes, root: str) -> xml.Node:
+    """The XML document of a request. Raises Refused (MalformedXML)."""
+    others = _ROOTS_OF_SDKS.get(root, ())
+    return documents.parse_as_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
 
 
 async def read_body(

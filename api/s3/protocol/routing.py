@@ -59,6 +59,10 @@ REPEATED_HEADERS = frozenset(
 _IGNORED = REPEATED_HEADERS | {"", "awsaccesskeyid", "signature"}
 """Parameters that select no operation, by their names in lower case."""
 
+_KNOWN = _IGNORED | {
+    name.lower() for name in (*_SERVED, *_UNSERVED, *_PARAMETERS, "id", "list-type", "metadata", "version")
+}
+
 _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 
 
@@ -93,6 +97,15 @@ def unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> 
         if is_listing and not value and name not in _PARAMETERS and _CONFIGURATION.fullmatch(name):
             return name  # for `GET /bucket?newConfiguration` a list of objects is the wrong response
     return None
+
+
+def is_of_application(name: str, method: str) -> bool:
+    """Whether a parameter with a value means nothing to a request, in any letter case. Applications add such parameters
+    to the URLs that they sign. Those that select operations of S3 have no value."""
+    lower = name.lower()
+    if lower.startswith("response-"):
+        return method not in ("GET", "HEAD")
+    return lower not in _KNOWN and not lower.startswith(("x-", "if-"))
 
 
 def methods(target: Target) -> list[str]:

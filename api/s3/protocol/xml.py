@@ -126,28 +126,40 @@ def malformed(why: str) -> Refused:
     return Refused("MalformedXML", f"The XML you provided was not well-formed or did not validate: {why}")
 
 
-def parse(body: bytes, root: str) -> Node:
-    """Parse a document whose root element must be `root`. Raises Refused (MalformedXML)."""
+def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True) -> Node:
+    """Parse a document whose root element is `root`, or has one of its other names. Raises Refused (MalformedXML).
+
+    Clients declare the encoding of their system, or the UTF-16 of a string in .NET, and send UTF-8. So UTF-8 is tried
+    if the declared encoding fails. Without `has_namespaces`, a prefix need not be declared.
+    """
+    separator = "}" if has_namespaces else None
+    try:
+        found = _tree(body, expat.ParserCreate(None, separator))
+    except (expat.ExpatError, ValueError, LookupError):  # the last two are for an encoding that expat lacks
+        try:
+            found = _tree(body, expat.ParserCreate("UTF-8", separator))
+        except expat.ExpatError as error:
+            raise malformed(str(error)) from None
+    if found is None or (found.name != root and found.name not in other_roots):
+        raise malformed(f"the root element must be {root}")
+    found.name = root
+    return found
+
+
+def _tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
     builder = _Builder()
-    parser = expat.ParserCreate(namespace_separator="}")
     parser.buffer_text = True
     parser.SetReparseDeferralEnabled(False)  # a token over 64 KiB is refused, so expat never parses one repeatedly
     parser.StartElementHandler = builder.start
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.text
     parser.StartDoctypeDeclHandler = builder.doctype
-    try:
-        for start in range(0, len(body), _FEED_BYTES):
-            parser.Parse(body[start : start + _FEED_BYTES], False)
-            if min(start + _FEED_BYTES, len(body)) - parser.CurrentByteIndex > TOKEN_BYTES_MAX:
-                raise malformed(f"a tag has over {TOKEN_BYTES_MAX} bytes")
-        parser.Parse(b"", True)
-    except expat.ExpatError as error:
-        raise malformed(str(error)) from None
-    found = builder.root
-    if found is None or found.name != root:
-        raise malformed(f"the root element must be {root}")
-    return found
+    for start in range(0, len(body), _FEED_BYTES):
+        parser.Parse(body[start : start + _FEED_BYTES], False)
+        if min(start + _FEED_BYTES, len(body)) - parser.CurrentByteIndex > TOKEN_BYTES_MAX:
+            raise malformed(f"a tag has over {TOKEN_BYTES_MAX} bytes")
+    parser.Parse(b"", True)
+    return builder.root
 
 
 class _Builder:
@@ -184,4 +196,4 @@ class _Builder:
 
 
 def _local(name: str) -> str:
-    return name.rpartition("}")[2]
+    return name.rpartition("}")[2].rpartition(":")[2]

@@ -62,7 +62,6 @@ def test_a_presigned_url_is_valid_from_its_date_until_it_expires() -> None:
 @pytest.mark.parametrize(
     ("value", "message_"),
     [
-        ("0", "at least 1"),
         ("-1", "non-negative"),
         ("604801", "less than a week"),
         ("99999999999999999999", "should be a number"),

@@ -229,7 +229,8 @@ async def test_a_page_of_uploads_is_like_s3s() -> None:
     assert page.body.decode() == (
         '<?xml version="1.0" encoding="UTF-8"?>\n'
         '<ListMultipartUploadsResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Bucket>bucket</Bucket>'
-        "<KeyMarker></KeyMarker><UploadIdMarker></UploadIdMarker><Prefix></Prefix><MaxUploads>1000</MaxUploads>"
+        "<KeyMarker></KeyMarker><UploadIdMarker></UploadIdMarker><NextKeyMarker></NextKeyMarker>"
+        "<NextUploadIdMarker></NextUploadIdMarker><Prefix></Prefix><MaxUploads>1000</MaxUploads>"
         "<Delimiter>/</Delimiter><IsTruncated>false</IsTruncated>"
         f"<Upload><Key>a</Key><UploadId>{first}</UploadId>{rest}"
         "<ChecksumAlgorithm>CRC32</ChecksumAlgorithm><ChecksumType>COMPOSITE</ChecksumType></Upload>"

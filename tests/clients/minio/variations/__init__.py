@@ -1,0 +1,1 @@
+"""Variations of the requests of real clients, which are sent to MinIO and to Trilith to compare the responses."""
