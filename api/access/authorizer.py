@@ -43,9 +43,15 @@ from metaraft.protocol.bucket_snapshots import SUFFIX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
-from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
+from metaraft.protocol.iam.model import ACCESS_SETTINGS, ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
 from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, Which
-from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess, GetBucketSetting
+from metaraft.protocol.queries.buckets import (
+    BucketAccessFound,
+    BucketsFound,
+    GetBucket,
+    GetBucketAccess,
+    GetBucketSetting,
+)
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
 
@@ -63,6 +69,9 @@ _DENIALS = ("AccessDenied", "Unauthorized")
 
 _UNLIMITED = ("rest:GET limits", "rest:PUT limits")
 """A bucket's limits can be read and changed while its clients use them up."""
+
+DECIDING_SETTINGS = (*ACCESS_SETTINGS, BUCKET_TAGS)
+"""The settings of a bucket that a decision may depend on."""
 
 MISSING = ("NoSuchKey", "NoSuchVersion")
 """The codes for an object that does not exist."""
@@ -164,6 +173,38 @@ class Authorizer:
             if len(verdicts) % _DECISIONS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
         call.is_conditional |= aside.is_conditional
+        return verdicts
+
+    async def allows_in_each(
+        self, listed: BucketsFound, asked: Sequence[tuple[str, str]], call: Call, context: Context
+    ) -> list[list[bool]]:
+        """For each bucket, whether the caller may do each action on its key. The call's last reads have returned the
+        buckets with their `DECIDING_SETTINGS`, so that no bucket costs a query."""
+        caller = (await self._principal(call, fresh=False)).caller
+        aside, verdicts = replace(call, authority=Authority(), bucket_tags={}), []
+        plain: dict[tuple[str, str], tuple[Rules, list[Facts]]] = {}
+        for row, settings in zip(listed.buckets, listed.settings, strict=True):
+            if settings:
+                known = _Known(row, bucket_rules(BucketAccessFound(row, settings, 0)), 0)
+                aside.bucket_tags[row.name] = tags_in(settings.get(BUCKET_TAGS))
+                checks = [Check(action, row.name, key, context) for action, key in asked]
+                verdicts.append([(await self._by_rules(caller, check, aside, known)).allowed for check in checks])
+            else:  # without a policy, ACLs and tags, the buckets of one owner and region differ only in their names
+                if (row.owner, row.region) not in plain:
+                    facts: list[Facts] = [
+                        self._facts(Check(action, row.name, key, context), row) if caller.condition_keys else {}
+                        for action, key in asked
+                    ]
+                    plain[row.owner, row.region] = bucket_rules(BucketAccessFound(row, {}, 0)), facts
+                (rules, facts), arn = plain[row.owner, row.region], f"arn:aws:s3:::{row.name}"
+                verdicts.append(
+                    [
+                        decide(caller, action, f"{arn}/{key}" if key else arn, known_facts, rules).allowed
+                        for (action, key), known_facts in zip(asked, facts, strict=True)
+                    ]
+                )
+            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
         return verdicts
 
     async def _rules_now(self, bucket: str, call: Call) -> tuple[Caller, _Known]:

@@ -1,9 +1,11 @@
 """Buckets: create, find, list, configure, delete."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import replace
-from typing import Literal
+from functools import partial
+from itertools import compress
+from typing import Literal, cast
 
 import trio
 
@@ -12,6 +14,7 @@ from api.data.coding.placement import automatic, not_carried
 from api.encryption.choice import Choice, chosen
 from api.http.cache_control import check_cache_control
 from api.kms.names import key_name, no_such_key
+from api.operations.bucket_pages import read_buckets
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
 from cluster.config import CODING
@@ -221,21 +224,29 @@ class Buckets:
         *,
         prefix: str,
         owner: str | None,
-        shows: Callable[[Bucket], bool] | None,
+        shows: Callable[[BucketsFound], Awaitable[Iterable[bool]]] | None,
+        settings: tuple[str, ...] = (),
     ) -> tuple[tuple[Bucket, ...], str | None]:
-        """As `list`, by as many queries as it takes, and only the buckets that `shows` accepts. Also returns where the
-        next page begins. Raises Unavailable (SlowDown) if buckets keep changing between the queries."""
+        """As `list`, by as many queries as it takes, and only the buckets that `shows` accepts of each page, which has
+        these `settings`. Also returns where the next page begins, which is no hidden bucket's name.
+
+        Raises Unavailable (SlowDown) if buckets keep changing between the queries.
+        """
         for _ in range(_LISTING_ATTEMPTS):
-            revision, queries = self._meta.access_revision, 0  # it rises when a bucket is created or deleted
-            found: tuple[Bucket, ...] = ()
-            after: str | None = start
-            while after is not None and len(found) < limit:
-                most = LIST_LIMIT_MAX if shows else min(LIST_LIMIT_MAX, limit - len(found))
-                page = await self.list(after, most, call, prefix=prefix, owner=owner)
-                after, queries = page.next_after if page.more else None, queries + 1
-                found += tuple(filter(shows, page.buckets))
-            if queries == 1 or revision == self._meta.access_revision:
-                return found[:limit], found[limit - 1].name if len(found) > limit else after
+            revision, pages = self._meta.access_revision, []  # it rises when a bucket is created or deleted
+            count, after = 0, cast("str | None", start)
+            while after is not None and (shows or count < limit):
+                most = LIST_LIMIT_MAX if shows else min(LIST_LIMIT_MAX, limit - count)
+                query = ListBuckets(after, most, prefix, owner, settings=settings)
+                pages.append(page := await read_buckets(partial(read, self._meta, call=call), query))
+                after, count = page.next_after if page.more else None, count + len(page.buckets)
+            if len(pages) == 1 or revision == self._meta.access_revision:
+                found = [
+                    one
+                    for page in pages
+                    for one in (compress(page.buckets, await shows(page)) if shows else page.buckets)
+                ]
+                return tuple(found[:limit]), found[limit - 1].name if len(found) > limit else after
         raise Unavailable("SlowDown", "buckets or access rules have changed during each attempt to list the buckets")
 
     async def set_versioning(self, name: str, versioning: Literal["enabled", "suspended"], call: Call) -> None:

@@ -11,15 +11,16 @@ from contextlib import suppress
 import msgspec
 import trio
 
+from api.operations.bucket_pages import read_all_buckets, usage_by_name
 from api.operator.kept_file import KeptFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config
-from cluster.errors import TrilithError, suppress_refused
+from cluster.errors import TrilithError
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
+from metaraft.protocol.queries.buckets import ListBuckets
 
 SAMPLE_S = 300.0
-"""The pause between two samples (chosen). Each bucket costs a query, and adds a second."""
+"""The pause between two samples (chosen)."""
 
 KEPT_EVERY_S = 6 * 3600
 KEPT_MAX = 5
@@ -28,6 +29,9 @@ BUCKETS_MAX = 1000
 """A sample has the sizes of only the largest buckets."""
 
 NAMED_MAX = 5
+
+MEASURED_S_MIN = 6 * 3600
+"""A shorter measurement gives no forecast, because a first upload says nothing about the next days (chosen)."""
 
 FORECAST_S_MAX = 1000 * 86400
 """Logs alone fill any drive at some time."""
@@ -58,8 +62,9 @@ class Growth:
         if space is None or not is_whole or trio.current_time() < self._due_at:
             return
         with suppress(TrilithError):
-            sizes = await self._bucket_sizes()
-            self._due_at = trio.current_time() + SAMPLE_S + len(sizes)
+            usages = usage_by_name(await read_all_buckets(self._meta.read, ListBuckets(with_usage=True)))
+            sizes = {name: usage.bytes for name, usage in usages.items()}
+            self._due_at = trio.current_time() + SAMPLE_S
             largest = dict(heapq.nlargest(BUCKETS_MAX, sizes.items(), key=lambda pair: pair[1]))
             sample = Sample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
             self._kept, self._latest = kept_after(self._kept or await self._file.read() or [], sample), sample
@@ -69,14 +74,6 @@ class Growth:
     def facts(self, room_bytes: int | None) -> GrowthFacts | None:
         """None until there are two samples."""
         return None if self._latest is None else growth_between(self._kept[0], self._latest, room_bytes)
-
-    async def _bucket_sizes(self) -> dict[str, int]:
-        sizes = {}
-        for page in await self._meta.all_pages(ListBuckets()):
-            for bucket in page.buckets:
-                with suppress_refused("NoSuchBucket"):
-                    sizes[bucket.name] = (await self._meta.read(GetUsage(bucket.name))).usage.bytes
-        return sizes
 
 
 def kept_after(kept: list[Sample], new: Sample) -> list[Sample]:
@@ -93,6 +90,8 @@ def growth_between(old: Sample, new: Sample, room_bytes: int | None) -> GrowthFa
     grown = {name: size - old.buckets.get(name, unlisted) for name, size in new.buckets.items()}
     fastest = heapq.nlargest(NAMED_MAX, (name for name in grown if grown[name] > 0), key=grown.__getitem__)
     per_s = (new.used - old.used) / span_s
-    full_in_s = int(room_bytes / per_s) if room_bytes is not None and room_bytes < per_s * FORECAST_S_MAX else None
+    full_in_s = None
+    if span_s >= MEASURED_S_MIN and room_bytes is not None and room_bytes < per_s * FORECAST_S_MAX:
+        full_in_s = int(room_bytes / per_s)
     buckets = {name: int(86400 * grown[name] / span_s) for name in fastest}
     return GrowthFacts(int(span_s), int(86400 * per_s), full_in_s, buckets)

@@ -49,6 +49,7 @@ from metaraft.protocol.messages import (
 )
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
+from metaraft.protocol.queries.whole_pages import FillPage
 from metaraft.protocol.results import Failed, Result
 
 ATTEMPT_S = 1.5
@@ -197,6 +198,9 @@ class RetryState:
     sent: Send
     """The latest attempt."""
 
+    attempt_s = ATTEMPT_S
+    """How long a member has for its response."""
+
     def __init__(self, members: Members, deadline: float) -> None:
         self.may_have_happened = False
         """A commit was sent and got no response."""
@@ -221,7 +225,7 @@ class RetryState:
                 self._began = now
             slot = self._members.pick(self._excluded)
             if slot is not None:
-                self.sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S) + patience_s)
+                self.sent = Send(slot, method, body, min(self._deadline, now + self.attempt_s) + patience_s)
                 return self.sent
             self._excluded.clear()
             delay = self._members.backoff(self._rounds)
@@ -364,6 +368,8 @@ class Read[A](_Query):
     def __init__(self, members: Members, query: Query[A], *, deadline: float, space: int = DEFAULT_SPACE) -> None:
         request = QueryRequest(space, cast(AnyQuery, query), members.access_changes.revision)
         super().__init__(members, Method.READ, encode(request), deadline)
+        if type(query) is FillPage:
+            self._retries.attempt_s += query.patience_ms / 1000
 
     def answered(self, body: bytes, now: float) -> A:
         """The result. Raises Refused, Unavailable."""

@@ -2,17 +2,16 @@
 read transaction.
 """
 
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
 from cluster.errors import UNDECODABLE, Refused
-from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol import queries
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
-from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
+from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots, ListSnapshotSummaries
 from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
@@ -25,6 +24,7 @@ from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrit
 from metaraft.protocol.queries.sign_outs import GetSignOuts
 from metaraft.protocol.queries.slices import ListShares
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
+from metaraft.protocol.queries.whole_pages import FillPage, Listing, Page
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
     backups,
@@ -49,19 +49,18 @@ from metaraft.query.bucket_snapshots import (
     get_snapshots,
     list_snapshot_summaries,
 )
+from metaraft.query.buckets import list_buckets
 from metaraft.query.frequent import FREQUENT, QueryFunction, in_bucket, or_alias, usage_of
 from metaraft.query.jobs import list_jobs, list_pairs
 from metaraft.query.present_time import RowsAtPresent
 from metaraft.query.slices import list_shares
 from metaraft.query.stripes import list_codings
+from metaraft.query.whole_pages import fill_page
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
-    BUCKET_NAME_CHARACTERS_MAX,
     access_changes_since,
     chunk_schemes,
-    decode_bucket,
     decode_chunk,
-    decode_name,
     decode_space,
     decode_usage,
     disks_of,
@@ -76,9 +75,7 @@ from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     Kind,
     Reader,
-    bucket_key,
     chunk_key,
-    name_key,
     parse_scheme,
     space_key,
     successor,
@@ -146,28 +143,11 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
     return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets, find_saving(rows, space))
 
 
-def _list_buckets(rows: Reader, _space: int, query: queries.buckets.ListBuckets, rows_max: int) -> QueryResult:
-    limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
-    if len(query.prefix) > BUCKET_NAME_CHARACTERS_MAX:
-        return queries.buckets.BucketsFound((), more=False)
-    begin = name_key(query.prefix)
-    after = query.after.partition("\x00")[0][:BUCKET_NAME_CHARACTERS_MAX]
-    start = max(begin, name_key(after) + b"\x00") if after else begin
-    buckets: list[Bucket] = []
-    last = ""
-    for rows_read, (_, value) in enumerate(rows.scan(start, successor(begin))):
-        if rows_read == rows_max:
-            return queries.buckets.BucketsFound(tuple(buckets), more=True, next_after=last)
-        name = decode_name(value)
-        row = rows.get(bucket_key(name.space, name.bucket_id))
-        assert row is not None, "a NAME row names a bucket that exists"
-        bucket = decode_bucket(row)
-        if query.owner is None or bucket.owner == query.owner:
-            if len(buckets) == limit:
-                return queries.buckets.BucketsFound(tuple(buckets), more=True, next_after=last)
-            buckets.append(bucket)
-        last = bucket.name
-    return queries.buckets.BucketsFound(tuple(buckets), more=False)
+def _fill_page(rows: Reader, space: int, query: FillPage, rows_max: int) -> QueryResult:
+    def scan(listing: Listing) -> Page | Failed:
+        return cast("Page | Failed", _FUNCTIONS[type(listing)](rows, space, listing, rows_max))
+
+    return fill_page(rows, query, scan)
 
 
 def _no_such_space(space: int) -> Failed:
@@ -262,7 +242,7 @@ _AT_PRESENT = frozenset(
 _FUNCTIONS: dict[type[Any], QueryFunction] = {
     **FREQUENT,
     queries.buckets.GetUsage: _get_usage,
-    queries.buckets.ListBuckets: _list_buckets,
+    queries.buckets.ListBuckets: list_buckets,
     queries.stripes.ListCodings: list_codings,
     queries.chunks.CountGarbage: chunks.count_garbage,
     queries.chunks.FindOrphans: _find_orphans,
@@ -271,6 +251,7 @@ _FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,
     DiffBucket: in_bucket(diff_bucket),
+    FillPage: _fill_page,
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
     queries.feeds.GetFeed: in_bucket(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,

@@ -64,7 +64,9 @@ def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> Qu
         if len(users) == limit or rows_read >= rows_max:
             return UsersFound(tuple(users), more=True)
         user = decode_user(value)
-        keys = keys_of(rows, user.name)
+        if query.accounts_only and users and users[-1][0].account:
+            users.pop()
+        keys = () if query.accounts_only else keys_of(rows, user.name)
         users.append((msgspec.structs.replace(user, tags={}) if user.tags else user, keys))
         rows_read += 1 + len(keys)
     return UsersFound(tuple(users), more=False)

@@ -261,7 +261,7 @@ class Connection:
 
 def _is_open_head(buffer: bytearray) -> bool:
     """Whether these are whole lines of the head of a long response, which our server sends before it has all."""
-    return buffer.endswith(b"\r\n") and b"\r\ntransfer-encoding: chunked\r\ndate: " in buffer
+    return buffer.endswith(b"\r\n") and b"\r\ntransfer-encoding: chunked\r\ndate: " in buffer.lower()
 
 
 def _header(line: bytes) -> tuple[str, str]:

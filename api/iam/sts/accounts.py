@@ -6,11 +6,10 @@ account is never removed and made again under the same canonical id.
 
 from api.access.call import Call
 from api.access.principal import account_id
+from api.operations.permissions.accounts import all_accounts
 from cluster.errors import Refused
-from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.users import ListUsers
 
 
 class Accounts:
@@ -27,18 +26,8 @@ class Accounts:
         if number not in self._known:
             await call.read(self._meta, GetSpace())  # any read returns the access revision
             if (revision := self._meta.access_revision) != self._revision:  # each new account raises it
-                await self._read(call)
+                self._known |= await all_accounts(self._meta, call)
                 self._revision = revision
         if number not in self._known:
             raise Refused("NoSuchEntity", f"there is no account {number}")
         return self._known[number]
-
-    async def _read(self, call: Call) -> None:
-        after, left = "", True
-        while left:
-            query = ListUsers(after, LIST_LIMIT_MAX)
-            found = await call.read(self._meta, query)
-            users = [user for user, _ in found.users]
-            self._known |= {account_id(user.canonical_id): user.canonical_id for user in users if not user.account}
-            left = found.more
-            after = users[-1].name if users else after

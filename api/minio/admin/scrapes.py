@@ -19,10 +19,11 @@ from api.admission.places import current_ticket
 from api.http.messages import Request, Response
 from api.minio.admin.metrics import Reading, render, shows_buckets
 from api.minio.admin.request import Components
+from api.operations.bucket_pages import read_buckets, usage_by_name
 from api.operations.quotas import all_quotas
 from api.operator.metrics import host
 from api.operator.metrics.siblings import ReadMetrics
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import Refused, Unavailable
 from cluster.text import decode_json
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
@@ -109,9 +110,7 @@ class Scrapes:
         return reading
 
     async def _read_buckets(self, reading: Reading, deadline: float) -> None:
-        calls, buckets = MetaCalls(self._parts.iam.meta, until=deadline), {}
-        for bucket in (await calls.read(ListBuckets(limit=BUCKETS_MAX))).buckets:
-            with suppress_refused("NoSuchBucket"):
-                buckets[bucket.name] = (await calls.read(GetUsage(bucket.name))).usage
+        calls = MetaCalls(self._parts.iam.meta, until=deadline)
+        buckets = usage_by_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
         reading.quotas = {one.name: one.limit.bytes for one in await all_quotas(calls) if one.kind == "bucket"}
         reading.buckets = buckets

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from api.access.authorizer import DECIDING_SETTINGS
 from api.access.policies.minio import merged_policy
 from api.events.registry import read_targets
 from api.events.targets import minio_arn
@@ -11,13 +12,12 @@ from api.http.timestamps import iso_time
 from api.iam.entities.aws_policies import DOCUMENTS
 from api.minio.admin.policies import for_clients
 from api.minio.admin.request import AdminRequest, Route, Routes
+from api.operations.bucket_pages import read_all_buckets, usage_by_name
 from api.operator.schema import ChunkdFacts, RoomFacts
-from cluster.errors import Refused, suppress_refused
+from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.quotas import SetQuota
-from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
+from metaraft.protocol.queries.buckets import BucketsFound, GetUsage, ListBuckets
 
 _ERASURE = 2
 """MinIO's number for the only kind of backend that it has."""
@@ -54,11 +54,8 @@ async def _get_quota(admin: AdminRequest) -> object:
 async def _usage(admin: AdminRequest) -> object:
     await admin.administer("trilith:ReadStatus")
     await admin.parts.authorizer.require("s3:ListAllMyBuckets", "", "", admin.call, admin.context)
-    buckets = {}
-    for bucket in await _buckets(admin):
-        with suppress_refused("NoSuchBucket"):
-            usage = (await admin.read(GetUsage(bucket.name))).usage
-            buckets[bucket.name] = {"size": usage.bytes, "objectsCount": usage.objects}
+    usages = usage_by_name(await _buckets(admin))
+    buckets = {name: {"size": usage.bytes, "objectsCount": usage.objects} for name, usage in usages.items()}
     return {
         "lastUpdate": iso_time(int(admin.parts.iam.now() * 1000)),
         "bucketsCount": len(buckets),
@@ -72,23 +69,16 @@ async def _account(admin: AdminRequest) -> object:
     """The caller's policies, and the buckets that it may use. It needs no right."""
     call, buckets = admin.call, []
     principal = await admin.parts.iam.gate.caller(call)
-    for bucket in await _buckets(admin):
-        with suppress_refused("NoSuchBucket"):
-            lists, locates, writes = [
-                await admin.parts.authorizer.allows(action, ObjectName(bucket.name, key), call, admin.context)
-                for action, key in (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*"))
-            ]
-            if lists or locates or writes:
-                access = {"read": lists or locates, "write": writes}
-                entry: dict[str, object] = {
-                    "name": bucket.name,
-                    "created": iso_time(bucket.created_ms),
-                    "access": access,
-                }
-                if lists or admin.parts.iam.gate.like_minio:
-                    usage = (await admin.read(GetUsage(bucket.name))).usage
-                    entry |= {"size": usage.bytes, "objects": usage.objects}
-                buckets.append(entry)
+    listed = await _buckets(admin, DECIDING_SETTINGS)
+    asked = ("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*")
+    rights = await admin.parts.authorizer.allows_in_each(listed, asked, call, admin.context)
+    for bucket, usage, (lists, locates, writes) in zip(listed.buckets, listed.usages, rights, strict=True):
+        if lists or locates or writes:
+            access = {"read": lists or locates, "write": writes}
+            entry: dict[str, object] = {"name": bucket.name, "created": iso_time(bucket.created_ms), "access": access}
+            if lists or admin.parts.iam.gate.like_minio:
+                entry |= {"size": usage.bytes, "objects": usage.objects}
+            buckets.append(entry)
     caller, is_root = principal.caller, principal.kind == "root"
     policies = [one.policy.text for one in caller.limits[-1:] or caller.identity_policies]
     policy = merged_policy(map(for_clients, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
@@ -96,15 +86,9 @@ async def _account(admin: AdminRequest) -> object:
     return {"AccountName": name, "Server": {"Type": _ERASURE}, "Policy": msgspec.Raw(policy), "Buckets": buckets}
 
 
-async def _buckets(admin: AdminRequest) -> list[Bucket]:
+async def _buckets(admin: AdminRequest, settings: tuple[str, ...] = ()) -> BucketsFound:
     owner = None if admin.call.principal.kind == "root" else admin.root
-    found: list[Bucket] = []
-    after: str | None = ""
-    while after is not None:
-        page = await admin.read(ListBuckets(after, owner=owner))
-        found += page.buckets
-        after = page.next_after if page.more else None
-    return found
+    return await read_all_buckets(admin.read, ListBuckets(owner=owner, with_usage=True, settings=settings))
 
 
 async def _storage(admin: AdminRequest) -> object:

@@ -3,7 +3,6 @@
 A grant to a principal that does not exist must be refused, because somebody else could take that name later.
 """
 
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from api.access.call import Call
@@ -50,7 +49,7 @@ class Accounts:
         accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
         wanted = {name: number for name in principals if (number := _account_in(name))}
         if not accounts.keys() >= {*wanted.values()}:
-            accounts |= {account_id(user.canonical_id): user.canonical_id async for user in self._roots(call)}
+            accounts |= await all_accounts(self.meta, call)
         incarnations: dict[str, str] = {}
         for name in principals:
             number = wanted.get(name, "")
@@ -85,16 +84,16 @@ class Accounts:
             return await read(self.meta, query, call)
         return None
 
-    async def _roots(self, call: Call) -> AsyncIterator[User]:
-        """All users that are accounts of their own."""
-        after, more = "", True
-        while more:
-            page = await read(self.meta, ListUsers(after, LIST_LIMIT_MAX), call)
-            for user, _ in page.users:
-                after = user.name
-                if not user.account:
-                    yield user
-            more = page.more
+
+async def all_accounts(meta: AccessMetadata, call: Call) -> dict[str, str]:
+    """The canonical ids of the users that are accounts of their own, by their 12 digits, which are a hash."""
+    found: dict[str, str] = {}
+    after, more = "", True
+    while more:
+        page = await read(meta, ListUsers(after, LIST_LIMIT_MAX, accounts_only=True), call)
+        found |= {account_id(user.canonical_id): user.canonical_id for user, _ in page.users if not user.account}
+        after, more = page.users[-1][0].name if page.users else after, page.more
+    return found
 
 
 def _account_in(principal: str) -> str:

@@ -4,9 +4,11 @@ An owner can create an existing bucket again in `us-east-1`; in other regions th
 is a conflict unless the request forces it. Source: S3 API reference, the page of each operation.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from operator import and_
 
-from api.access.authorizer import Authorizer
+from api.access.authorizer import DECIDING_SETTINGS
 from api.http.messages import Response
 from api.http.tags import BUCKET_TAGS_MAX
 from api.http.timestamps import iso_second
@@ -28,14 +30,16 @@ from api.s3.protocol.documents import parse_document, read_body, read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
 from api.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.buckets import BucketsFound
 
 BUCKETS_LISTED_MAX = 10_000
 """The most buckets in one response (S3: ListBuckets, max-buckets)."""
 
 _LIST = "s3:ListAllMyBuckets"
+_USES = (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""))
 _CREATION = "CreateBucketConfiguration"
 
 
@@ -69,20 +73,24 @@ class BucketHandlers:
         region = query.get("bucket-region")
         authorizer = self.new_buckets.acls.access.authorizer
         sees_all = not request.like_minio or await authorizer.allows(_LIST, ObjectName("", ""), call, request.context)
+
+        async def shows(page: BucketsFound) -> Iterable[bool]:
+            in_region = [region in (None, self.regions.of(bucket)) for bucket in page.buckets]
+            if sees_all:
+                return in_region
+            return map(and_, in_region, map(any, await authorizer.allows_in_each(page, _USES, call, request.context)))
+
         found, after = await self.buckets.page(
             decode_token(token) if token else "",
-            limit if sees_all else BUCKETS_LISTED_MAX,
+            limit,
             call,
             prefix=prefix,
             owner=None if call.principal.kind == "root" else call.principal.name,
-            shows=None if region is None else lambda bucket: self.regions.of(bucket) == region,
+            shows=None if sees_all and region is None else shows,
+            settings=() if sees_all else DECIDING_SETTINGS,
         )
-        if not sees_all:
-            usable = tuple([one for one in found if await _may_use(authorizer, one, request)])
-            if not usable and not token:
-                await authorizer.require(_LIST, "", "", call, request.context)
-            is_cut = usable and (len(usable) > limit or after is not None)
-            found, after = usable[:limit], usable[:limit][-1].name if is_cut else None  # names no hidden bucket
+        if not (sees_all or found or token):
+            await authorizer.require(_LIST, "", "", call, request.context)
         elements = [
             f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_second(bucket.created_ms)}</CreationDate>"
             f"<BucketRegion>{self.regions.of(bucket)}</BucketRegion></Bucket>"
@@ -196,14 +204,6 @@ class BucketHandlers:
             request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
         )
         return empty_response()
-
-
-async def _may_use(authorizer: Authorizer, bucket: Bucket, request: S3Request) -> bool:
-    with suppress_refused("NoSuchBucket"):
-        for action in ("s3:ListBucket", "s3:GetBucketLocation"):
-            if await authorizer.allows(action, ObjectName(bucket.name, ""), request.call, request.context):
-                return True
-    return False
 
 
 def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:

@@ -29,12 +29,14 @@ from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
+from metaraft.protocol.queries.whole_pages import FillPage
 from metaraft.protocol.results import Failed
 
 type AnyQuery = (
     BucketQuery
     | ObjectQuery
     | DiffBucket
+    | FillPage
     | EdgeQuery
     | ListBackups
     | FeedQuery

@@ -28,11 +28,14 @@ class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
 
 
 class BucketsFound(msgspec.Struct, frozen=True, tag="buckets_found"):
-    """One page of buckets. If `more` is True, the listing continues after `next_after`, the last name that was read."""
+    """One page of buckets. If `more` is True, the listing continues after `next_after`, the last name that was read.
+    `usages` and `settings` have an entry for each bucket if the query asks for them, unless the member is older."""
 
     buckets: tuple[Bucket, ...]
     more: bool
     next_after: str | None = None
+    usages: tuple[Usage, ...] = ()
+    settings: tuple[dict[str, bytes], ...] = ()
 
 
 class BucketSettingFound(msgspec.Struct, frozen=True, tag="bucket_setting_found"):
@@ -72,12 +75,14 @@ class GetBucketAccess(Query[BucketAccessFound], frozen=True, tag="get_bucket_acc
 class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
     """The buckets whose names start with `prefix`, sorted by name and starting after the name `after`. With `owner`
     only the buckets of that owner are listed. A page may have fewer than `limit` entries without being the last
-    page."""
+    page. `settings` are the names of the settings to return."""
 
     after: str = ""
     limit: int = 1000
     prefix: str = ""
     owner: str | None = None
+    with_usage: bool = False
+    settings: tuple[str, ...] = ()
 
 
 class GetUsage(Query[UsageFound], frozen=True, tag="get_usage"):

@@ -30,10 +30,15 @@ class GetAccessKey(Query[AccessKeyFound], frozen=True, tag="get_access_key"):
 
 class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
     """Users with their access keys (without secrets), sorted by name and starting after the name `after`. A page may
-    have fewer than `limit` entries without being the last page."""
+    have fewer than `limit` entries without being the last page.
+
+    With `accounts_only`, a page has no keys. Besides the users that are accounts, it has only the last user that was
+    read, after which the next page begins. An older member ignores that field.
+    """
 
     after: str = ""
     limit: int = 1000
+    accounts_only: bool = False
 
 
 class GetUser(Query[UserFound], frozen=True, tag="get_user"):

@@ -11,15 +11,20 @@ from trio.testing import MockClock
 from api.access.call import Call
 from api.access.principal import Principal
 from api.operations.listings import Listing
+from cluster.errors import Refused
+from cluster.limits import Limits
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.objects import ListObjects, ListVersions
+from metaraft.protocol.queries.whole_pages import FillPage
 from tests.api.local_metadata import FakeMetadata
 from tests.api.s3.dialect_client import ROOT, MemoryDialect
 from tests.api.s3.filled_buckets import delete, filled, keys, prefixes, query, truncated
+from tests.api.s3.permissions.users import root_of
+from tests.api.whole_cluster import running_cluster
 from tests.metaraft.metadata import put
 
 QUERY_S = 0.5
@@ -69,16 +74,47 @@ async def test_a_page_of_several_queries_has_all_of_a_rename_or_nothing(listing:
         s3, queries = sparse(old), count()
 
         async def rename(call: object, s3=s3, queries=queries, moment=moment) -> None:
-            if isinstance(call, ListObjects | ListVersions) and next(queries) == moment:
+            if isinstance(call, ListObjects | ListVersions | FillPage) and next(queries) == moment:
                 s3.do(RenameObject("bucket", old, new))
 
         s3.meta.before = rename
         page = await s3.call("GET", f"/bucket?{listing}")
         current = [one.value("Key") for one in page.tree.all("Version") if one.value("IsLatest") == "true"]
-        assert len(keys(page) + current) in ((0, 1) if truncated(page) else (1,))
+        assert len(keys(page) + current) == 1
         if next(queries) <= moment:
-            assert (keys(page) + current, truncated(page), moment > 3) == ([old], False, True)
+            assert (keys(page) + current, truncated(page), moment > 1) == ([old], False, True)
             return
+
+
+async def test_a_page_has_its_key_however_much_is_written_meanwhile() -> None:
+    s3, numbers = sparse("z"), count()
+
+    async def write(_call: object) -> None:
+        s3.do(DeleteObject("bucket", f"a/{next(numbers)}"))
+
+    s3.meta.before = write
+    assert keys(await s3.call("GET", "/bucket?list-type=2&max-keys=1")) == ["z"]
+
+
+async def test_an_older_leader_gives_a_short_page() -> None:
+    s3 = sparse("z")
+
+    async def refuse(call: object) -> None:
+        if isinstance(call, FillPage):
+            raise Refused("BadQuery", "the query is unknown")
+
+    s3.meta.before = refuse
+    page = await s3.call("GET", "/bucket?list-type=2")
+    assert (keys(page), truncated(page)) == ([], True)
+
+
+async def test_a_member_fills_a_page_in_a_thread() -> None:
+    async with running_cluster(members=1, limits=Limits(scan_rows_max=2)) as cluster:
+        await cluster.commit(SetVersioning("default", "enabled"))
+        for number in range(50):
+            await cluster.commit(DeleteObject("default", f"m/{number}"))
+        await cluster.put("/objects/z")
+        assert (await root_of(cluster)("GET", "/default?max-keys=1")).tree.find("Contents").value("Key") == "z"
 
 
 async def test_a_full_page_does_not_end_the_listing_if_a_key_has_just_moved_into_it() -> None:

@@ -18,6 +18,7 @@ def test_the_rate_is_that_of_about_the_last_day_on_the_same_drives():
         kept = kept_after(kept, last := Sample(3600 * hour, 10_000, used, {"logs": used // 2, "old": 999 - hour}))
     assert growth_between(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
     assert growth_between(last, Sample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
+    assert growth_between(last, Sample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
     assert growth_between(last, last, 480) is None
     for other in (Sample(0, 10_000, 0, {}), Sample(last.at_s, 20_000, 0, {})):
         assert kept_after(kept, other) == [other]

@@ -1,0 +1,44 @@
+"""Reads a page of buckets with their usage or their settings, so that no walk costs a query for each bucket."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from cluster.errors import suppress_refused
+from metaraft.protocol.command_and_query import Query
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.queries.buckets import BucketsFound, GetBucketSetting, GetUsage, ListBuckets
+
+type Read = Callable[[Query[Any]], Awaitable[Any]]
+
+
+async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
+    """The page with all that the query asks for. A leader of an older release is asked for each bucket's details."""
+    page = cast(BucketsFound, await read(query))
+    if not page.buckets or page.usages or page.settings or not (query.with_usage or query.settings):
+        return page
+    found: list[tuple[Bucket, Usage, dict[str, bytes]]] = []
+    for bucket in page.buckets:
+        with suppress_refused("NoSuchBucket"):
+            usage = (await read(GetUsage(bucket.name))).usage if query.with_usage else Usage()
+            values = {name: (await read(GetBucketSetting(bucket.name, name))).value for name in query.settings}
+            found.append((bucket, usage, {name: value for name, value in values.items() if value is not None}))
+    buckets, usages, settings = zip(*found, strict=True) if found else ((), (), ())
+    return replace(page, buckets=buckets, usages=usages, settings=settings)
+
+
+async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
+    """All pages from that of `query` on, as one page."""
+    whole = page = await read_buckets(read, query)
+    while page.more:
+        page = await read_buckets(read, replace(query, after=page.next_after or page.buckets[-1].name))
+        whole = BucketsFound(
+            whole.buckets + page.buckets, False, None, whole.usages + page.usages, whole.settings + page.settings
+        )
+    return whole
+
+
+def usage_by_name(page: BucketsFound) -> dict[str, Usage]:
+    """The usage of each bucket in the result of a query `with_usage`."""
+    return {bucket.name: usage for bucket, usage in zip(page.buckets, page.usages, strict=True)}
