@@ -57,12 +57,14 @@ from api.native.dialect import compose_native
 from api.native.errors import error_response
 from api.native.inventory import InventoryHandlers
 from api.native.jobs import JobHandlers
+from api.native.links import LinkHandlers
 from api.operations.access_control import build_access_control
 from api.operations.inventory.inventories import Inventories
 from api.operations.jobs.jobs import Jobs
 from api.operations.operations import Operations
 from api.operations.permissions.accounts import Accounts
 from api.operations.permissions.bucket_access import BucketAccess
+from api.operations.permissions.links import Links as SharedLinks
 from api.operations.users import Users
 from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
@@ -78,6 +80,7 @@ from api.operator.metrics.siblings import Siblings
 from api.operator.openapi import openapi_blueprint
 from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
+from api.operator.settings import settings_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.status.host_checks import SurveyedHost
 from api.operator.status.logs import logs_blueprint
@@ -96,6 +99,7 @@ from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
 from api.s3.signed_calls import SignedCalls
+from api.s3.visits import Visits
 from api.s3.website import WebsiteDialect
 from api.server.audit_log import AuditLog
 from api.server.connection_limits import Connections, ErrorResponse
@@ -227,8 +231,10 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     jobs = JobHandlers(
         Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
     )
+    links = SharedLinks(operations, data.authorizer, keyring)
     routes = {
         **jobs.routes(),
+        **LinkHandlers(links).routes(),
         **InventoryHandlers(Inventories(meta, data.authorizer, keyring, config.s3.like_minio)).routes(),
     }
     native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, routes)
@@ -252,7 +258,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         Components(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
         data.buffers,
     )
-    router = Router(native, s3.dialect, iam, admin, website, config.s3.domains)
+    visits = Visits(links, s3.dialect, config.s3.domains)
+    router = Router(native, s3.dialect, iam, admin, website, visits, config.s3.domains)
     browsers = Browsers(router, config.s3, process.ports, operations.buckets)
     edges = Registry(meta, deadline_s)
     edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
@@ -343,10 +350,10 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
-    # The console reaches a second instance of the operator API, which has two more subjects. Its first use builds it.
-    more = [history_blueprint(events, name), traffic_blueprint(traffic, name)]
+    # The console reaches a second instance of the operator API, which has three more subjects. Its first use builds it.
+    more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
-    subjects = SUBJECTS | {b"events": (), b"traffic": ()}
+    subjects = SUBJECTS | {b"events": (), b"traffic": (), b"settings": ()}
     behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))
     zips = Zips(router.native.handle, config.limits, _deadline_s(config))
     gate = Gate(

@@ -11,7 +11,8 @@ request without credentials goes to the native dialect if it has one of that dia
 
 Transactions belong to the native dialect however they are authenticated. No bucket can have their path.
 
-A request to the host of a website goes to that website, unless it has a signature.
+A request to the host of a website goes to that website, unless it has a signature. A request with the
+token of a link goes to `api.s3.visits`.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -23,6 +24,7 @@ from api.http.messages import Request, Response
 from api.iam.dialect import is_query_request
 from api.minio.admin.dialect import AdminDialect
 from api.native.routes import TRANSACTIONS
+from api.operations.permissions.links import PARAMETER
 from api.s3.auth.signature import is_signed
 from api.s3.formats.multipart_form import is_form
 from api.s3.protocol.address import bucket_of_host
@@ -30,6 +32,8 @@ from api.s3.website import WebsiteDialect
 from cluster.errors import TrilithError
 
 _NATIVE_SCHEMES = frozenset({"basic", "bearer", "trilith"})
+_LINK = f"{PARAMETER}=".encode()
+
 _NATIVE_PATHS = frozenset({b"objects", b"buckets"})
 """First segments of the native dialect's paths."""
 
@@ -57,6 +61,7 @@ class Router:
         iam: Dialect,
         admin: AdminDialect,
         website: WebsiteDialect,
+        visits: Dialect,
         domains: tuple[str, ...],
     ) -> None:
         self.native = native
@@ -64,6 +69,7 @@ class Router:
         self.iam = iam
         self.admin = admin
         self._website = website
+        self._visits = visits
         self._domains = domains
 
     def handle(self, request: Request) -> Awaitable[Response]:
@@ -101,6 +107,8 @@ class Router:
         signed = is_signed(headers.get("authorization", ""), query)
         if not signed and self.names_website(headers):
             return self._website
+        if _LINK in query and not signed and method != "OPTIONS":
+            return self._visits
         if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
             return self.iam
         if path == TRANSACTIONS and not self._names_bucket(headers):

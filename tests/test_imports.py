@@ -61,7 +61,7 @@ api.events, api.operations < api.events.notifications < api.operator, api.s3.pro
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.http < api.operations.lifecycle, api.operations.replication < api.operations
 api.access, api.encryption, api.outbound < api.kms < api.operations
-api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
+api.operations < api.operations.settings < api.operations.permissions < api.native, api.s3.protocol
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets

@@ -29,6 +29,7 @@ from api.data.chunk_rows import QUERIED_MAX
 from api.data.coding.placement import not_carried
 from api.data.readability import Readability
 from api.http.version_ids import id_of
+from api.operations.permissions.links import LINK_SETTINGS
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.outside_proxy import set_proxy
@@ -138,6 +139,8 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
     if name == source.name:
         start = setting_key(source.space, source.bucket_id, "")
         settings = {key.removeprefix(start).decode(): value for key, value in rows_below(saved.rows, start)}
+        # The links of a bucket end with it, and some may have been withdrawn after the backup.
+        settings = {name: value for name, value in settings.items() if not name.startswith(LINK_SETTINGS)}
         command = replace(command, settings=settings, lock=source.lock)
         lacks = "lifecycle rules, replication, notifications, quotas and snapshots"
     cluster.call(meta.commit, command)

@@ -130,7 +130,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "cp": Lazy(".objects.copy:cp", "Upload, download or copy files and folders."),
         "rm": Lazy(".objects.objects:rm", "Delete objects."),
         "sync": Lazy(".objects.sync:sync", "Transfer what changed between a folder and a bucket."),
-        "share": Lazy(".users.share:share", "Print a link to an object that works without a key."),
+        "share": Lazy(".users.share:share", "Share an object or a folder with people who have no key."),
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
         "backup": _backup,
         "down": Lazy(".local.up:down", "Stop the cluster on this host."),

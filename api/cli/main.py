@@ -30,6 +30,8 @@ _OTHER_NAMES = {
     "quota": "bucket set --quota, user set --quota",
     "cache": "edge",
     "presign": "share",
+    **dict.fromkeys(("link", "public", "anonymous"), "share"),
+    **dict.fromkeys(("undo", "undelete", "rollback"), "bucket restore, cp --version-id, backup get"),
     "health": "status",
     "logout": "profile remove",
     "alias": "login",

@@ -98,8 +98,8 @@ def directory_of(option: str | None) -> Path:
 
 def existing_directory(option: str | None) -> Path:
     """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
-    user has started or a service runs. If the cluster runs from a work folder, this is that folder, and the command
-    ends only when the drives have its changes.
+    user has started or a service runs, or the only one of these that is running. If the cluster runs from a work
+    folder, this is that folder, and the command ends only when the drives have its changes.
 
     Raises Refused: WhichCluster if there are several, NeedsShell if there is a profile, and WrongOwner.
     """
@@ -147,12 +147,25 @@ def _chosen_directory(option: str | None) -> Path:
         raise _needs_shell(name)
     folder = directory_of(None)
     started = known_clusters.with_services()
+    if len(started) > 1 and len(running := [*filter(_is_running, started)]) == 1:
+        started = running
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
     if started:
         say_once(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)")
     return started[0] if started else folder
+
+
+def _is_running(folder: Path) -> bool:
+    """A cluster whose folder cannot be read counts as running."""
+    from cluster.local.supervisor import PID_FILE, RUN_NAME  # slow to import, and seldom needed
+    from cluster.process import read_pid
+
+    try:
+        return read_pid(live_folder(folder) / RUN_NAME / PID_FILE) is not None
+    except (OSError, Refused):
+        return True
 
 
 def _has_folder() -> bool:

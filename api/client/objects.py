@@ -198,6 +198,15 @@ def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
     client.call("DELETE", object_path(name), query=version_query(name) | ({"bypass": "true"} if bypass else {})).body()
 
 
+def is_missing(client: Client, name: Name) -> bool:
+    """Whether it is certain that there is no such object or version. A caller who may only delete cannot know."""
+    try:
+        stat(client, name)
+    except Refused as error:
+        return error.code in ("NoSuchKey", "NoSuchVersion")
+    return False
+
+
 def stat(client: Client, name: Name, *, checked: bool = False) -> dict[str, Any]:
     """An object's metadata, or its bucket's if there is no key. `checked` is as for a listing."""
     if not name.key:

@@ -8,6 +8,7 @@ the sessions that were signed out, and each request reads that.
 
 import secrets
 import time
+from collections.abc import Awaitable
 from copy import replace
 
 import msgspec
@@ -31,6 +32,8 @@ from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.sign_outs import ID_BYTES, SignOut
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import ListAccessKeys
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 
 _BOUND_TO = "console cookie"
@@ -105,16 +108,28 @@ class Sessions:
         given = await read_json(request, SignIn, _BODY_BYTES_MAX, what="a key")
         if given is None:
             raise Refused("MalformedJSON", "the body must have access_key and secret_key")
-        principal = await self._authenticator.authenticate(
-            f"Bearer {given.access_key}:{given.secret_key}",
-            deadline=request.deadline,
-            trace_id=request.request_id,
-            notes=request.notes,
-        )
+        principal = await self._authenticate(request, given)
         parent, mark = self._keyring.mark(principal)
         now = int(time.time())
         nonce = secrets.token_hex(8)  # tells two sessions of one second apart
         return await self.begin(request, Session(nonce, now, now + self.lasts_s, parent, mark))
+
+    async def _authenticate(self, request: Request, given: SignIn) -> Principal:
+        """The name of a user stands for whichever of its keys has the secret."""
+
+        def by_key(access_key: str) -> Awaitable[Principal]:
+            pair, deadline, trace_id = f"Bearer {access_key}:{given.secret_key}", request.deadline, request.request_id
+            return self._authenticator.authenticate(pair, deadline=deadline, trace_id=trace_id, notes=request.notes)
+
+        try:
+            return await by_key(given.access_key)
+        except Refused as refusal:
+            query = ListAccessKeys(Entity("user", "", given.access_key[:128]))
+            with suppress_refused("NoSuchEntity", "BadQuery"):
+                for key in (await self._meta.read(query, deadline=request.deadline)).keys:
+                    with suppress_refused("InvalidCredentials"):
+                        return await by_key(key.access_key)
+            raise refusal from None
 
     async def begin(self, request: Request, session: Session) -> Response:
         """Set the cookie of a session. Raises Refused (Unauthorized, SignInFailed), Unavailable."""

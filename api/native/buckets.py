@@ -12,8 +12,9 @@ from api.native.headers import flag, page_limit
 from api.native.listings import marker
 from api.native.request import NativeRequest
 from api.openapi.operations import described
+from api.operations.names import decode_key
 from api.operations.operations import Operations
-from api.operations.permissions.access_modes import AccessMode, AccessReport
+from api.operations.permissions.access_modes import AccessMode, AccessReport, Openness
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
 from cluster.config import Config
 from cluster.errors import Refused
@@ -40,6 +41,12 @@ class NewAccess(msgspec.Struct, forbid_unknown_fields=True):
     """The JSON body that sets the access mode."""
 
     access: AccessMode
+
+
+class NewPublicFolder(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that makes a folder public. With `listing`, everybody may also list the folder."""
+
+    listing: bool = False
 
 
 class NewCaching(msgspec.Struct, forbid_unknown_fields=True):
@@ -230,3 +237,21 @@ class BucketHandlers:
         what = "an access mode, which is private, public-read or authenticated-read"
         body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
         return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))
+
+    @described("make_public", body=NewPublicFolder | None, returns=AccessReport)
+    async def put_public(self, request: NativeRequest) -> Response:
+        """Let everybody read the objects in a folder."""
+        body = await request.maybe_json(NewPublicFolder, "a public folder, whose only field is listing")
+        return await self._set_public(request, "listed" if body and body.listing else "readable")
+
+    @described("make_private", returns=AccessReport)
+    async def delete_public(self, request: NativeRequest) -> Response:
+        """Undo that. The report shows what else still opens the folder."""
+        return await self._set_public(request, None)
+
+    async def _set_public(self, request: NativeRequest, openness: Openness | None) -> Response:
+        folder = request.query.get("folder")
+        if folder is None or folder[-1:] not in ("", "/"):
+            raise Refused("InvalidArgument", "the parameter folder must end with a slash, or be empty for all objects")
+        folder = folder and decode_key(folder.encode())
+        return json_response(200, await self._access.set_folder(request.bucket, folder, openness, request.call))

@@ -74,6 +74,9 @@ _OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
 _OF_JOBS = ("jobs", "jobs_plan", "job")
 """Paths whose handlers authorize them, when they know the job."""
 
+_OF_HANDLERS = (*_OF_JOBS, "links", "link")
+"""All paths whose handlers authorize them."""
+
 _OF_INVENTORY = ("inventory", "PUT")
 """The request that its handler authorizes, when it knows the fields of the reports."""
 
@@ -228,7 +231,7 @@ class NativeDialect:
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key
         try:
-            if action in _OF_LOCKS or target in _OF_JOBS or (target, request.http.method) == _OF_INVENTORY:
+            if action in _OF_LOCKS or target in _OF_HANDLERS or (target, request.http.method) == _OF_INVENTORY:
                 await self._authorizer.require_any((action,), bucket, call)
             else:
                 await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
@@ -337,6 +340,10 @@ def compose_native(
             "access": {
                 "GET": ("s3:GetBucketPolicy", buckets.get_access, ()),
                 "PUT": ("s3:PutBucketPolicy", buckets.put_access, ()),
+            },
+            "public": {
+                "PUT": ("s3:PutBucketPolicy", buckets.put_public, ("folder",)),
+                "DELETE": ("s3:PutBucketPolicy", buckets.delete_public, ("folder",)),
             },
             "quota": {"GET": ("s3:ListBucket", quotas.get, ()), "PUT": ("s3:PutBucketPolicy", quotas.put, ())},
             "limits": {

@@ -26,6 +26,9 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/replication/failures          versions that could not be replicated
     /buckets/{bucket}/replication/check             checks the targets, and retries those versions
     /buckets/{bucket}/replication/verification      compares the bucket with its targets
+    /buckets/{bucket}/public?folder=                a folder that everybody may read
+    /buckets/{bucket}/links                         list its links, create one
+    /buckets/{bucket}/links/{link}                  a link
     /buckets/{bucket}/website                       its website
     /buckets/{bucket}/compression                   which of its objects it compresses
     /buckets/{bucket}/caching                       its default Cache-Control, and what edges may keep
@@ -84,6 +87,8 @@ type Target = Literal[
     "jobs",
     "jobs_plan",
     "lifecycle",
+    "link",
+    "links",
     "listing",
     "lock",
     "object",
@@ -94,6 +99,7 @@ type Target = Literal[
     "replication_check",
     "verification",
     "policy",
+    "public",
     "quota",
     "limits",
     "restore",
@@ -125,6 +131,8 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"versioning": "versioning",
     b"policy": "policy",
     b"access": "access",
+    b"public": "public",
+    b"links": "links",
     b"copies": "copies",
     b"copies/plan": "copies_plan",
     b"encryption/existing": "existing",
@@ -197,6 +205,7 @@ def path_of(target: Target) -> str:
         "inventory": "/inventories/{name}",
         "reports": "/inventories/{name}/reports",
         "job": "/jobs/{job}",
+        "link": "/links/{link}",
         "snapshot": "/snapshots/{label}",
         "upload": "/uploads/{upload}",
         "part": "/uploads/{upload}/parts/{part}",
@@ -214,8 +223,8 @@ def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
             return Route("inventory", bucket, label=name)
         case [b"inventories", name, b"reports"]:
             return Route("reports", bucket, label=name)
-        case [b"jobs", job]:
-            return Route("job", bucket, label=job)
+        case [b"jobs" | b"links" as kind, name]:
+            return Route("job" if kind == b"jobs" else "link", bucket, label=name)
         case [b"uploads", upload]:
             return Route("upload", bucket, upload=upload)
         case [b"uploads", upload, b"parts", part]:

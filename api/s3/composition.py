@@ -10,6 +10,7 @@ from api.access.keyring import Keyring
 from api.events.notifications.buckets import Notifications
 from api.http.messages import Response
 from api.operations.inventory.inventories import Inventories
+from api.operations.large_puts import LargePuts
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.transactions.transactions import Transactions
@@ -28,7 +29,6 @@ from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
 from api.s3.minio.extension import Extension
 from api.s3.minio.forced_deletes import ForcedDeletes
-from api.s3.minio.large_puts import LargePuts
 from api.s3.objects.attributes import AttributesHandler
 from api.s3.objects.copy import CopyHandler
 from api.s3.objects.delete_many import DeleteObjectsHandler

@@ -103,11 +103,13 @@ class S3Dialect:
     async def _respond_to_control(self, request: Request) -> Response:
         return self._with_ids(await self._control.handle(request), request.request_id)
 
-    async def respond(self, request: Request, *, shows_missing: bool = False) -> Response:
+    async def respond(
+        self, request: Request, *, shows_missing: bool = False, sender: Authenticated | None = None
+    ) -> Response:
         """The response to an operation of S3. With `shows_missing` or `like_minio`, a caller who may read a key
-        learns that it is missing even without the right to list."""
+        learns that it is missing even without the right to list. A `sender` takes the place of a signature."""
         try:
-            response = await self._dispatch(request, shows_missing=shows_missing)
+            response = await self._dispatch(request, sender, shows_missing=shows_missing)
         except TrilithError as error:
             self._note_attempt(request)
             if error.code == "NoSuchBucket" and not shows_missing:
@@ -152,7 +154,7 @@ class S3Dialect:
     async def _dispatch(  # noqa: PLR0912, PLR0915 - the hot path
         self, request: Request, sender: Authenticated | None = None, *, shows_missing: bool = False
     ) -> Response:
-        """`sender` is given for a PUT inside a batch."""
+        """`sender` is given for a PUT inside a batch, and for a link."""
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":

@@ -32,7 +32,8 @@ _TIME = re.compile(rb'"time": ?"([-0-9T:.Z]+)"')
 
 class LogFilter(msgspec.Struct, frozen=True):
     """Selects the last `limit` lines of at least this `level` that contain `text`. `since` is a time in the form of the
-    log. The lines of requests need `requests` or a `text`. `after` is the `ends` of an earlier result."""
+    log. The lines of requests need `requests` or a `text`. `after` is the `ends` of an earlier result.
+    With `audit`, the lines come from the audit log, where a refused request is a warning."""
 
     limit: Annotated[int, msgspec.Meta(ge=1, le=LINES_MAX)] = 100
     level: Level = "info"
@@ -41,6 +42,7 @@ class LogFilter(msgspec.Struct, frozen=True):
     since: str = ""
     requests: bool = False
     after: dict[str, Annotated[int, msgspec.Meta(ge=0)]] = {}
+    audit: bool = False
 
 
 class LogLine(msgspec.Struct):
@@ -56,12 +58,13 @@ class LogLine(msgspec.Struct):
 
 class HostLog(msgspec.Struct):
     """The `lines` of a host, the oldest first. With `more`, older lines match too. `ends` has the size of each log, and
-    `unreadable` the error of each log that could not be read."""
+    `unreadable` the error of each log that could not be read. An older host ignores the `audit` of a filter."""
 
     lines: list[LogLine] = []
     more: bool = False
     ends: dict[str, int] = {}
     unreadable: list[str] = []
+    audit: bool = False
 
 
 class LogPage(msgspec.Struct):
@@ -76,13 +79,17 @@ class LogPage(msgspec.Struct):
 
 def search_logs(config: Config, wanted: LogFilter) -> HostLog:
     """Blocking. Raises nothing."""
-    found, files = HostLog(), list[Path]()
-    for folder in sorted({Path(config.home, one) for one in (config.run, RUN_NAME)}):
+    found, files = HostLog(audit=wanted.audit), list[Path]()
+    if wanted.audit and not (config.audit.enabled and config.place(config.audit.directory).exists()):
+        return found
+    folders = {Path(config.home, one) for one in (config.run, RUN_NAME)}
+    for folder in [config.place(config.audit.directory)] if wanted.audit else sorted(folders):
         try:
-            files += [folder / name for name in sorted(os.listdir(folder)) if name.endswith(".log")]
+            suffix = ".jsonl" if wanted.audit else ".log"
+            files += [folder / name for name in sorted(os.listdir(folder)) if name.endswith(suffix)]
         except OSError as error:
             found.unreadable.append(f"{folder}: {error.strerror}")
-    if not files and not found.unreadable:
+    if not files and not found.unreadable and not wanted.audit:
         found.unreadable.append("there is no log file; without a supervisor, processes log to standard error")
     if files and _is_read_only(files[0]):
         found.unreadable.append(f"the drive of {files[0].parent} is read-only, so new lines are lost")
@@ -111,7 +118,7 @@ def _matches(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLine]
         found.ends[file.stem] = end = file.stat().st_size
         reads_older = start is None or start > end  # a log that has shrunk was set aside
         yield from _matches_between(file, 0 if reads_older else start or 0, end, wanted)
-        if reads_older and (older := file.with_suffix(".log.1")).exists():
+        if reads_older and (older := file.with_name(f"{file.name}.1")).exists():
             yield from _matches_between(older, start or 0, older.stat().st_size, wanted)
     except OSError as error:
         found.unreadable.append(f"{file}: {error.strerror}")
@@ -149,6 +156,9 @@ def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
 def _parse(raw: bytes, process: str, time: str) -> LogLine:
     with suppress(KeyError, *UNDECODABLE):
         fields = msgspec.json.decode(raw, type=dict[str, Any])
+        if "event" not in fields:  # a line of the audit log
+            fields["event"] = fields.pop("action", "") or fields.get("operation") or fields["method"]
+            fields["level"] = "warning" if fields["status"] in (401, 403) else "info"
         time, level, event = (str(fields.pop(name)) for name in ("time", "level", "event"))
         own = {name: one for name, one in fields.items() if name != "role" and (name, one) != ("node", process)}
         return LogLine(time, "", process, level, event, own)

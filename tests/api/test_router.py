@@ -98,7 +98,7 @@ async def test_requests_are_routed_by_their_authentication(
     dialect: str, arguments: tuple[str, str, dict[str, str]]
 ) -> None:
     router = Router(
-        Named("native"), Named("s3"), Named("iam"), Named("admin"), WebsiteDialect(None, None, ()), ("s3.localhost",)
+        *map(Named, ("native", "s3", "iam", "admin")), WebsiteDialect(None, None, ()), Named("link"), ("s3.localhost",)
     )
     assert (await router.handle(message(*arguments))).headers == (("by", dialect),)
 
@@ -196,7 +196,7 @@ async def refusals(cluster: WholeCluster, by: Server) -> None:
         ):
             head, _, said = (await server.say(raw)).partition(b"\r\n\r\n")
             assert head.startswith(b"HTTP/1.1 %d " % status)
-            assert b"\r\ncontent-type: application/xml" in head
+            assert b"\r\nContent-Type: application/xml" in head
             error = xml.parse(said, "Error")
             assert error.value("Code") == code
             assert f"\r\nx-amz-request-id: {error.value('RequestId')}\r\n".encode() in head

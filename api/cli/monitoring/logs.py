@@ -37,6 +37,7 @@ def _since(_context: click.Context, _option: click.Parameter, typed: str | None)
 @click.option("--grep", "text", type=TEXT, default="", help="Only lines with this text, such as the id of a request.")
 @click.option("--since", metavar="TIME", callback=_since, help='Only lines from this time on, such as "2h ago".')
 @click.option("--requests", is_flag=True, help="Also the line of each request. --grep always searches these.")
+@click.option("--audit", is_flag=True, help="The audit log instead: who has changed what, and who was refused.")
 @click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The last so many (default: 100).")
 @click.option("--follow", is_flag=True, help="Go on with new lines, until Ctrl-C.")
 @uses_operator_port
@@ -45,6 +46,7 @@ def logs(
     host: str,
     level: Level,
     requests: bool,
+    audit: bool,
     lines: int,
     follow: bool,
     cluster: NamedCluster,
@@ -56,7 +58,7 @@ def logs(
     If the logs of a host are missing, a warning says so, and the exit code is 8. If no API process responds, the
     command prints the logs of this host.
     """
-    wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests)
+    wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests, audit=audit)
     missing: list[str] = []
     pages = _follow(cluster, wanted, host) if follow else [read_logs(cluster, wanted, host)]
     for number, page in enumerate(pages):
@@ -107,5 +109,6 @@ def _follow(cluster: NamedCluster, wanted: LogFilter, host: str) -> Iterator[Log
 def _request(cluster: NamedCluster, wanted: LogFilter, **query: str) -> LogPage:
     query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
     query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
+    query["audit"] = "true" * wanted.audit
     with Client(find_operator(*cluster)) as client:
         return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

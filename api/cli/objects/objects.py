@@ -372,7 +372,11 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: N
             targets = [names.Name(where.bucket, entry.key) for entry in listings.keys(client, where)]
         else:
             targets = [names.with_key(name, version)]
-        removed = [*map(str, removing(client, targets, bypass=bypass))]
+        is_missing = not recursive and objects.is_missing(client, targets[0])
+        removed = [] if is_missing else [*map(str, removing(client, targets, bypass=bypass))]
+    if is_missing:
+        what = "no such version of" if version else "no object"
+        say(f"there is {what} {shown(str(targets[0]))}, so nothing was removed; --recursive removes a folder")
     if as_json:
         print_json({"removed": removed})
     elif recursive:

@@ -1,12 +1,10 @@
 """`trilith settings`: shows and changes the settings of `cluster.toml` that all hosts share."""
 
 import difflib
-import re
 import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import click
 import msgspec
@@ -23,9 +21,9 @@ from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED
 from cluster.local.settings import change_settings, read_sections, setting_keys, setting_value
+from cluster.local.shown_settings import shown_settings
 
 _NAMED_MAX = 3
-_PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
 
 _no_wait_option = click.option("--no-wait", is_flag=True, help="Do not wait until the processes use the change.")
 
@@ -41,17 +39,7 @@ def settings() -> None:
 @json_option
 def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
     """List the shared settings as this host has them. `trilith status` names a host that differs."""
-    config, defaults = config_of(directory), Config(format=1, cluster_id="")
-    values = {key: setting_value(config, key) for key in setting_keys(config)}
-    shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
-    for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
-        shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
-    if url := shown.get("alerts.webhook"):  # a chat tool has its secret in the path
-        shown["alerts.webhook"] = f"{urlsplit(url).scheme}://{urlsplit(url).netloc.rpartition('@')[2]}/[hidden]"
-    if shown.get("ldap.bind_password"):
-        shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
-    for issuer in shown.get("oidc", ()):
-        issuer.update(dict.fromkeys(issuer.keys() & {"client_secret"}, "[hidden]"))
+    shown = shown_settings(config_of(directory), with_defaults=with_defaults)
     if as_json:
         print_json(shown)
         return

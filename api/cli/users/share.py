@@ -1,4 +1,4 @@
-"""`trilith share`: links to objects for those who have no key."""
+"""`trilith share`: links and public folders, for people who have no key."""
 
 import ipaddress
 import os
@@ -12,6 +12,7 @@ import click
 from api.cli.options import Duration, dir_option, json_option, version_option
 from api.cli.output import print_json, say
 from api.cli.shell.names import complete_name
+from api.cli.users import public_folders, stored_links
 from api.client import names, objects
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.http import Client
@@ -25,8 +26,14 @@ _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernete
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
-@click.option("--expires", type=Duration(), default="1h", metavar="TIME", help="Default 1h, at most 7d.")
-@click.option("--put", is_flag=True, help="A link to upload the object: curl -T FILE LINK")
+@click.option("--expires", type=Duration(never=True), metavar="TIME", help="Such as 30d, or never. Default 1h.")
+@click.option("--withdrawable", is_flag=True, help="Store a short link to an object too, so that you can withdraw it.")
+@click.option("--put", is_flag=True, help="A link to upload the object, for at most 7d: curl -T FILE LINK")
+@click.option("--list", "lists", is_flag=True, help="List your links and the public folders of BUCKET.")
+@click.option("--withdraw", metavar="ID", help="End one link in BUCKET.")
+@click.option("--public", is_flag=True, help="Let everybody read the folder, without a link.")
+@click.option("--with-listing", is_flag=True, help="With --public: everybody may also list the folder.")
+@click.option("--private", is_flag=True, help="Undo --public.")
 @version_option()
 @json_option
 @click.option(
@@ -37,40 +44,80 @@ _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernete
 @dir_option("a local cluster")
 def share(
     name: str,
-    expires: int,
+    expires: int | None,
+    withdrawable: bool,
     put: bool,
+    lists: bool,
+    withdraw: str | None,
+    public: bool,
+    with_listing: bool,
+    private: bool,
     version: str | None,
     as_json: bool,
     endpoint: str | None,
     directory: str | None,
 ) -> None:
-    """Print a link to BUCKET/KEY that works without a key until it expires."""
+    """Print a link to BUCKET/KEY or BUCKET/FOLDER/ that works without a key, or make a folder public.
+
+    \b
+    trilith share photos/cat.jpg               a link for an hour
+    trilith share photos/2026/ --expires 30d   a link to a folder
+    trilith share photos --list                your links, with their ids
+    trilith share photos --withdraw ID         end one link
+    trilith share photos/logos/ --public       no link is needed
+    """
+    is_link = expires is not None or withdrawable or put or version is not None
+    if sum((is_link, lists, withdraw is not None, public, private)) > 1 or (with_listing and not public):
+        raise click.UsageError("give only one of --list, --withdraw, --public, --private and the options of a link")
+    target, lasts_s = replace(names.parse(name), version=version), 3600 if expires is None else expires
+    is_folder, is_long = names.without_scheme(name).endswith("/"), not 0 < lasts_s <= EXPIRES_S_MAX
     if put and version is not None:
         raise click.UsageError("--put stores a new version; leave out --version-id")
-    if expires > EXPIRES_S_MAX:
-        raise click.UsageError(
-            "a link works for at most 7d; for longer, add a key (`trilith key add`), or let everybody read the bucket "
-            "(`trilith bucket set BUCKET --access public-read`)"
-        )
-    target = names.with_key(name, version)
+    if put and (is_long or withdrawable or not target.key):
+        raise click.UsageError("a link for --put names one key, works for at most 7d, and cannot be withdrawn")
+    if not (target.key or is_folder or lists or withdraw is not None or private):
+        raise click.UsageError(f"{name!r} names no key; write BUCKET/KEY, or {name}/ for the whole bucket")
     access, shown_endpoint = _find(directory, endpoint)
-    if not put:
-        with Client(access) as client:
+    with Client(access) as client:
+        if withdraw is not None:
+            return stored_links.withdraw(client, target.bucket, withdraw, as_json=as_json)
+        if private:
+            return public_folders.close(client, target, as_json=as_json)
+        is_stored = not put and (is_folder or is_long or withdrawable)
+        if not (put or lists or public or is_stored):
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
-        if shown_endpoint == access.endpoint:
-            shown_endpoint = client.endpoint  # the first endpoint may be down
-    method, now = "PUT" if put else "GET", time.time()
-    link = presigned_link(replace(access, endpoint=shown_endpoint), method, target, expires, now)
+
+        def origin() -> str:
+            return client.endpoint if shown_endpoint == access.endpoint else shown_endpoint  # the first may be down
+
+        if lists:
+            return stored_links.print_all(client, target, origin, as_json=as_json)
+        if public:
+            public_folders.open_to_all(client, target, origin, listing=with_listing, as_json=as_json)
+        elif is_stored:
+            stored_links.create(client, target, lasts_s, origin, as_json=as_json)
+        else:
+            _presign(replace(access, endpoint=origin()), "PUT" if put else "GET", target, lasts_s, as_json=as_json)
+        _warn_if_local(access, origin(), is_chosen=endpoint is not None, is_signed=not (public or is_stored))
+    return None
+
+
+def _presign(access: Access, method: str, target: names.Name, lasts_s: int, *, as_json: bool) -> None:
+    link = presigned_link(access, method, target, lasts_s, now := time.time())
     if as_json:
-        until = datetime.fromtimestamp(now + expires, UTC).isoformat(timespec="seconds")
+        until = datetime.fromtimestamp(now + lasts_s, UTC).isoformat(timespec="seconds")
         print_json({"url": link, "method": method, "expires": until})
     else:
         click.echo(link)
+
+
+def _warn_if_local(access: Access, shown_endpoint: str, *, is_chosen: bool, is_signed: bool) -> None:
     shown = urlsplit(shown_endpoint)
-    is_own_port = endpoint is None and access.directory is not None and shown_endpoint == access.endpoint
+    is_own_port = not is_chosen and access.directory is not None and shown_endpoint == access.endpoint
     if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKS)):
+        refused = ", and an edited link is refused" if is_signed else ""
         say(
-            f"this link has the address inside the container, {shown.netloc}, and an edited link is refused. Give the "
+            f"this link has the address inside the container, {shown.netloc}{refused}. Give the "
             "published address with --endpoint URL, or for all links with `trilith settings set s3.public_url=URL`"
         )
     elif _is_loopback(shown.hostname or ""):

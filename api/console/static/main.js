@@ -5,6 +5,7 @@ import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/objects/changes.js";
 import { useCheck } from "./pages/cluster/check.js";
 import { Cluster } from "./pages/cluster/cluster.js";
+import { Configuration } from "./pages/cluster/configuration.js";
 import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
 import { Logs } from "./pages/cluster/logs.js";
@@ -53,6 +54,7 @@ const PAGES = {
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
+  configuration: { title: "Settings", icon: "settings", view: Configuration, isOfRoot: true },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 
@@ -85,8 +87,9 @@ function Frame({ session, onSignOut }) {
     ...(may(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
     ...(!session.role && !session.dn && !session.issuer && { keys: "ListAccessKeys" }),
   });
-  const shown = Object.entries(PAGES).filter(([name, { icon, needs }]) => icon && isOffered(name) && (!needs || may(session, needs)));
-  const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
+  const mayOpen = ({ needs, isOfRoot }) => (isOfRoot ? session.root : !needs || may(session, needs));
+  const shown = Object.entries(PAGES).filter(([name, one]) => one.icon && isOffered(name) && mayOpen(one));
+  const View = page && mayOpen(page) ? page.view : NoPage;
   const isCurrent = (name) => name === (current === "backup" ? "overview" : current) || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`
     <div class="frame">

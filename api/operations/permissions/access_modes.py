@@ -3,9 +3,13 @@
 A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
 kept, byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
 lists them. The two statements by which MinIO makes a bucket public count as the mode public-read.
+
+A **public folder** is one such statement too, and a second one if everybody may list the folder.
 """
 
+import re
 from collections.abc import Iterator
+from shlex import quote
 from typing import Literal
 
 import msgspec
@@ -16,6 +20,8 @@ from api.access.policies.decision import Bucket as Rules
 from api.access.policies.public_access import opens
 
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
+
+type Openness = Literal["readable", "listed"]
 
 _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
 
@@ -38,19 +44,29 @@ class Exposure(msgspec.Struct, frozen=True):
     certain: bool = True
 
 
+class PublicFolder(msgspec.Struct, frozen=True):
+    """A folder whose objects everybody may read. It is empty for the whole bucket."""
+
+    folder: str
+    listing: bool
+
+
 class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The access mode of a bucket. `other_statements` counts the policy's statements besides that of the mode."""
 
     access: AccessMode
     other_statements: int
     still_public: tuple[Exposure, ...] = ()
+    public_folders: tuple[PublicFolder, ...] = ()
 
 
 def report(rules: Rules, bucket: str) -> AccessReport:
     """The mode of a bucket, and all else that opens it to everybody or to every user."""
     mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
     exposures = () if rules.restricted else (*_by_policy(rules, bucket), *_by_acls(rules, bucket))
-    return AccessReport(mode, len(others), exposures)
+    opened = [] if rules.restricted else [found for raw in others if (found := _folder_of(raw, bucket))]
+    folders = (PublicFolder(folder, (folder, "listed") in opened) for folder, kind in opened if kind == "readable")
+    return AccessReport(mode, len(others), exposures, tuple(folders))
 
 
 def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
@@ -60,7 +76,11 @@ def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
     written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
     reading = _minio_pair(written, bucket, _MINIO_READ)  # the pair that also allows writes is more than the mode
     for statement, raw in zip(rules.policy.statements, written, strict=True):
-        if opens(statement) and _mode_of(raw, bucket) is None and raw not in reading:
+        if (found := _folder_of(raw, bucket)) is not None:
+            name = f"{bucket}/{found[0]}"
+            what = "public folder" if found[1] == "readable" else "public listing of"
+            yield Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`")
+        elif opens(statement) and _mode_of(raw, bucket) is None and raw not in reading:
             sid = f" ({statement.sid})" if statement.sid else ""
             yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
 
@@ -127,6 +147,42 @@ def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
     _, statements = split_policy(policy, bucket)
     if mode != "private":
         statements.append(msgspec.Raw(msgspec.json.encode(_statement(mode, bucket))))
+    return _with_statements(policy, statements)
+
+
+def with_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
+    """The policy in which a folder has this openness, or no statement; None if the policy has no statement left."""
+    written = [] if policy is None else _statements(msgspec.json.decode(policy, type=_Document))
+    kept = [raw for raw in written if _folder_of(raw, bucket) not in ((folder, "readable"), (folder, "listed"))]
+    kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
+    added = [msgspec.Raw(msgspec.json.encode(_folder_statement(bucket, folder, kind))) for kind in kinds]
+    return _with_statements(policy, kept + added)
+
+
+def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
+    pattern = re.sub(r"[*?$]", r"${\g<0>}", folder) + "*"
+    everybody = {"Effect": "Allow", "Principal": "*"}
+    if kind == "readable":
+        return {**everybody, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/{pattern}"}
+    below = {"Condition": {"StringLike": {"s3:prefix": pattern}}} if folder else {}
+    return {**everybody, "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}", **below}
+
+
+def _folder_of(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
+    """What a statement opens, if it is one of `_folder_statement`."""
+    kind: Openness = "listed"
+    match found := msgspec.json.decode(statement):
+        case {"Condition": {"StringLike": {"s3:prefix": str(pattern)}}}:
+            pass
+        case {"Action": "s3:GetObject", "Resource": str(resource)}:
+            pattern, kind = resource.partition("/")[2], "readable"
+        case _:
+            pattern = "*"
+    folder = re.sub(r"\$\{([*?$])\}", r"\1", pattern[:-1])
+    return (folder, kind) if folder[-1:] in ("", "/") and found == _folder_statement(bucket, folder, kind) else None
+
+
+def _with_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:
     if not statements:
         return None
     old = _Document("2012-10-17") if policy is None else msgspec.json.decode(policy, type=_Document)

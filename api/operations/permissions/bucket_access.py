@@ -5,6 +5,7 @@ repeated.
 """
 
 from codecs import BOM_UTF8
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -28,7 +29,7 @@ from api.access.policies.json_text import TEXT_BYTES_MAX
 from api.access.policies.public_access import blocks_acl, blocks_policy
 from api.access.principal import Context
 from api.operations.buckets import Buckets
-from api.operations.permissions.access_modes import AccessMode, AccessReport, report, with_mode
+from api.operations.permissions.access_modes import AccessMode, AccessReport, Openness, report, with_folder, with_mode
 from api.operations.permissions.accounts import Accounts
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.iam.model import (
@@ -125,9 +126,19 @@ class BucketAccess:
     async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
         the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
+        return await self._edit(bucket, partial(with_mode, bucket=bucket, mode=mode), call, opens=mode != "private")
+
+    async def set_folder(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
+        """Make a folder public, or undo that (None). Raises as `set_mode`."""
+        edit = partial(with_folder, bucket=bucket, folder=folder, openness=openness)
+        return await self._edit(bucket, edit, call, opens=openness is not None)
+
+    async def _edit(
+        self, bucket: str, edit: Callable[[str | None], str | None], call: Call, *, opens: bool
+    ) -> AccessReport:
         # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
         before = (await self.rules(bucket, call)).policy
-        document = with_mode(None if before is None else before.text, bucket, mode)
+        document = edit(None if before is None else before.text)
         policy = None if document is None else parse(document, "bucket", bucket)
         if policy is not None and before is not None and before.incarnations:
             policy = policy.bind(before.incarnations)
@@ -135,7 +146,7 @@ class BucketAccess:
         def accept(rules: Rules) -> None:
             if _stored(before) != _stored(rules.policy):
                 raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
-            if policy is not None and mode != "private":
+            if policy is not None and opens:
                 accept_policy(policy, rules)
                 if rules.block.restrict_buckets:
                     raise _blocked("restricts public buckets to its owner")

@@ -17,7 +17,7 @@ from cluster.local.log_search import HostLog, LogFilter, LogPage
 from cluster.rpc.logs import SEARCH_S, send_logs
 from metaraft.protocol.messages import Method
 
-PARAMETERS = ("host", "process", "level", "text", "written_after", "requests", "limit", "cursor")
+PARAMETERS = ("host", "process", "level", "text", "written_after", "requests", "limit", "cursor", "audit")
 
 type _Ends = dict[str, dict[str, int]]
 
@@ -80,7 +80,9 @@ async def _read_host(survey: Survey, host: HostFacts, wanted: LogFilter) -> Host
     ]
     for call in [partial(send_logs, survey.config)] if host is survey.facts.own_host else calls:
         try:
-            return msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
+            found = msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
         except TrilithError as error:
             reason = "it runs an earlier release" if error.code == "NoSuchMethod" else error.message
+        else:
+            return found if found.audit == wanted.audit else HostLog(unreadable=["it runs an earlier release"])
     return HostLog(unreadable=[reason])

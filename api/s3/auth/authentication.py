@@ -20,7 +20,7 @@ from api.s3.auth.post_signature import PostClaim
 from api.s3.auth.presigned import with_hoisted
 from api.s3.auth.signature import parse, verify
 from api.s3.auth.signed_body import Body, open_body
-from api.s3.minio.values import plain_query
+from api.s3.protocol.minio_values import plain_query
 from api.s3.protocol.request import Authenticated
 from cluster.errors import Refused
 

@@ -10,8 +10,8 @@ from api.http.version_ids import which_id
 from api.s3.formats import copy_source
 from api.s3.formats.locks import MODE
 from api.s3.formats.replication import REPLICA
-from api.s3.minio.values import plain_number, plain_tag
 from api.s3.protocol.checksums import HEADERS
+from api.s3.protocol.minio_values import plain_number, plain_tag
 from api.s3.protocol.routing import is_of_application
 from cluster.limits import LIST_LIMIT_MAX
 

@@ -32,10 +32,10 @@ from api.s3.formats.headers import OVERRIDES, REDIRECT, object_headers, override
 from api.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.formats.replication import replication_headers
-from api.s3.minio.values import plain_range
 from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version, requested_version
+from api.s3.protocol.minio_values import plain_range
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX

@@ -13,6 +13,7 @@ from api.encryption.headers import (
 )
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
+from api.operations.large_puts import LargePuts
 from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
@@ -29,7 +30,6 @@ from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.locks import BYPASS, parse_flag
 from api.s3.formats.originals import REVISION
 from api.s3.formats.tagging import parse_tagging_header
-from api.s3.minio.large_puts import LargePuts
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
 from api.s3.protocol.lookup import delete_version, no_such_key, requested_version

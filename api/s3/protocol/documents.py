@@ -3,9 +3,9 @@
 from api.admission.documents import DocumentMemory, document_memory
 from api.admission.places import LARGE_BYTES, take_large_place
 from api.http.digests import ContentDigests, Digester, ExpectedDigests
-from api.s3.minio import documents
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import expected_digests, is_checked
+from api.s3.protocol.minio_documents import parse_as_minio
 from api.s3.protocol.request import Payload, S3Request
 from cluster.errors import Refused
 from cluster.limits import KIB
@@ -33,7 +33,7 @@ async def read_document(
 def parse_document(exchange: S3Request, body: bytes, root: str) -> xml.Node:
     """The XML document of a request. Raises Refused (MalformedXML)."""
     others = _ROOTS_OF_SDKS.get(root, ())
-    return documents.parse_as_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
+    return parse_as_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
 
 
 async def read_body(

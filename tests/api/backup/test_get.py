@@ -192,6 +192,18 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
         assert (await get(site, "default/a", "--into", "new"))["newer"] == 1
 
 
+async def test_a_deleted_bucket_comes_back_without_its_links(tmp_path):
+    async with with_s3(tmp_path) as (site, _):
+        await site.cluster.done("PUT", "/buckets/shared")
+        await site.cluster.put("/buckets/shared/objects/a", b"a")
+        link = await site.cluster.done("POST", "/buckets/shared/links", {"key": "a", "expires_s": 0})
+        await site.add()
+        for path in ("/buckets/shared/objects/a", "/buckets/shared"):
+            await site.cluster.call("DELETE", path)
+        assert (await get(site, "shared", "--into", "shared"))["restored"] == 1
+        assert (await site.cluster.call("GET", link["path"], key=None)).status == 403
+
+
 async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path):
     async with with_s3(tmp_path) as (site, s3):
         await site.commit(CreateBucket("vault", "", Replicated(3), lock=BucketLock()))

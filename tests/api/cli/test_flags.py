@@ -68,6 +68,7 @@ MEANINGS = """
 --plan                | print what would happen, and change nothing     | *
 --port                | the number of the object port                   | backup edge init recover up
 --prefix              | only keys that begin with this                  | bucket lifecycle notification replication
+--public              | let everybody read the objects                  | share website
 --public-url          | where clients reach the cluster                 | autojoin backup host init up
 --quota               | the most bytes                                  | bucket user
 --quota-objects       | the most objects                                | bucket user

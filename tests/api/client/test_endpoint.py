@@ -217,6 +217,9 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     known_clusters.remember(two)
     with pytest.raises(Refused, match=f"add --dir {one} or --dir {two}"):
         access.find(None, None)
+    with monkeypatch.context() as patch:
+        patch.setattr("cluster.process.read_pid", lambda file: 1 if two in file.parents else None)
+        assert access.find(None, None).directory == two  # only this one is running
     (one / FILE_NAME).unlink()
     assert access.find(None, None).directory == two
 

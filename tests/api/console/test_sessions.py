@@ -120,3 +120,17 @@ async def test_without_metadata_a_session_only_shows_the_outage():
         assert (await browser.call("GET", "/endpoint")).status == 503
         out = await browser.call("DELETE", "/session")
         assert (out.status, "Max-Age=0" in out.headers["set-cookie"]) == (503, True)
+
+
+async def test_a_user_signs_in_by_its_name_with_the_secret_of_a_key() -> None:
+    async with running_cluster() as cluster:
+        rights = {"buckets": ["default"], "rights": ["read"]}
+        await add(cluster, "app", access_key="APPKEY", secret_key=ANN_SECRET, **rights)
+        await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET + "2")
+        for name, secret, key in (("app", ANN_SECRET, "APPKEY"), ("ann", ANN_SECRET + "2", "ANNKEY")):
+            browser = Browser(cluster)
+            assert (await browser.sign_in(name, secret)).json["access_key"] == key
+            assert (await browser.call("GET", "/operator/settings")).status == 403
+        refused(await Browser(cluster).sign_in("app", ANN_SECRET + "2"), 401, "InvalidCredentials")
+        await browser.sign_in()
+        assert (await browser.call("GET", "/operator/settings")).json["values"]["s3.sigv2"] is True

@@ -175,7 +175,7 @@ def sign_in_by_ldap(url: str, name: str, password: str) -> None:
         look(user, "external-keys")
         user.press("Sign out")
         user.press("Use an access key")
-        submit({"Access key": ROOT[0], "Secret key": ROOT[1]})
+        submit({"Access key or user name": ROOT[0], "Secret key": ROOT[1]})
         user.see("You signed in with the root key")
         user.close()
 

@@ -47,10 +47,10 @@ def main(site: str, path: str) -> None:
         rights = {"buckets": ["files"], "rights": ["read", "list"]}
         root.call("POST", "operator/users", json.dumps({"name": "reader", **key, **rights}))
         root.press("Sign out")
-        root.field("Access key").wait_for()
+        root.field("Access key or user name").wait_for()
         root.sign_in(*key.values())
         root.go("buckets/files/")
-        root.page.get_by_label("Live changes").wait_for()
+        root.page.get_by_role("button", name="Live changes").wait_for()
         assert root.page.locator("a[href*=settings], a[href*=timeline]").count() == 0
 
 

@@ -58,7 +58,7 @@ class Visitor:
     def sign_in(self, access_key: str, secret_key: str) -> None:
         """Open the console and sign in."""
         self.page.goto(f"{self.url}/")
-        self.field("Access key").fill(access_key)
+        self.field("Access key or user name").fill(access_key)
         self.field("Secret key").fill(secret_key)
         self.press("Sign in")
         self.page.locator(".frame").wait_for()

@@ -61,7 +61,7 @@ def upload_and_look(visitor: Visitor, folder: Path) -> None:
     preview.get_by_text(SCRIPT.decode()).wait_for()  # as text
     assert "taken over" not in page.title()
     visitor.press("Share")
-    visitor.see("Everybody who has the link")
+    visitor.press("Create a link")
     assert fetch(visitor.field("Link").input_value()) == SCRIPT
     visitor.finish("Share a link", "Close")
     visitor.finish(HOSTILE, "Close")
@@ -174,6 +174,7 @@ def resume_upload(visitor: Visitor, file: Path) -> None:
     visitor.errors[:] = [error for error in visitor.errors if "ERR_INTERNET_DISCONNECTED" not in error]
     visitor.press(file.name, "link")
     visitor.press("Share")
+    visitor.press("Create a link")
     assert fetch(visitor.field("Link").input_value()) == file.read_bytes()
     visitor.finish("Share a link", "Close")
     visitor.finish(file.name, "Close")
@@ -205,5 +206,5 @@ def look_at_encrypted(visitor: Visitor) -> None:
     visitor.see("only that client can read it")
     visitor.press("own.txt", "link")
     visitor.see("SSE-C")
-    assert page.get_by_role("button", name="Share").is_disabled()
+    assert page.get_by_role("button", name="Share", exact=True).is_disabled()
     visitor.finish("own.txt", "Close")

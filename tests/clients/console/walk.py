@@ -219,7 +219,7 @@ def lock_an_object(visitor: Visitor) -> None:
 def watch_changes(visitor: Visitor) -> None:
     """The feed is switched on, and a new object appears without a reload."""
     visitor.go("buckets/vault/")
-    visitor.page.get_by_title("Live changes").click()
+    visitor.press("Live changes")
     visitor.press("Switch it on")
     visitor.see("Waiting for changes.")
     put = "() => fetch('api/rest/buckets/vault/objects/<b>new', {method: 'PUT', headers: {'x-console': '1'}})"
@@ -324,7 +324,7 @@ def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: s
     ann.go(f"buckets/{hidden}/")
     ann.see("Your key has no right to see this")
     ann.press("Sign out")
-    ann.field("Access key").wait_for()
+    ann.field("Access key or user name").wait_for()
     ann.close()
 
 

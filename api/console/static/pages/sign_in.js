@@ -82,7 +82,7 @@ export function SignIn({ ending, onSession }) {
           </button>
         `)}
         ${issuers.length > 0 && html`<p class="or">or with a ${byLdap ? "password" : "key"}</p>`}
-        <label>${byLdap ? "User name" : "Access key"}
+        <label>${byLdap ? "User name" : "Access key or user name"}
           <input name="access_key" ref=${first} required autocomplete="username" autocapitalize="off" spellcheck="false" />
         </label>
         <label>${byLdap ? "Password" : "Secret key"}

@@ -4,8 +4,11 @@ import { html } from "../vendor/preact.js";
 import { bucketPath, call } from "./api.js";
 import { Badge, useLoaded } from "./fields.js";
 
-function inWords({ access, still_public: others = [] }) {
+function inWords({ access, still_public: others = [], public_folders: folders = [] }) {
   if (access === "public-read") return ["public", "Everybody may read and list it, without a key"];
+  const named = folders.map(({ folder }) => folder);
+  const isByFolders = named.length > 0 && !named.includes("") && others.every(({ by }) => by.startsWith("the public "));
+  if (isByFolders) return ["partly public", `Everybody may read ${named.join(", ")}`];
   const certain = others.find((other) => other.certain);
   if (certain) return ["public", `It is opened by ${certain.by}`];
   if (access === "authenticated-read") return ["all users", "Everybody with an access key may read and list it"];

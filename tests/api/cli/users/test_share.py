@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from api.cli.main import main
 from cluster.config import FILE_NAME, dump, load
+from tests.api.cli.served import commands
 from tests.api.client.cluster_folder import make_folder
 from tests.api.client.http_script import Script, answering, error, scripted
 
@@ -48,7 +49,10 @@ def test_a_link_for_an_upload_needs_no_object() -> None:
 
 def test_wrong_options_are_refused_with_the_way_out() -> None:
     for arguments, message in (
-        (["photos/cat", "--expires", "8d"], "at most 7d"),
+        (["photos/cat", "--put", "--expires", "8d"], "at most 7d"),
+        (["photos/", "--public", "--expires", "8d"], "give only one of"),
+        (["photos/cat", "--public"], "--public is for a folder"),
+        (["photos", "--public"], "or photos/ for the whole bucket"),
         (["photos/cat", "--expires", "1"], "not a duration such as 15m"),
         (["photos"], "write BUCKET/KEY"),
         (["photos/cat", "--put", "--version", "v1"], "leave out --version"),
@@ -74,3 +78,31 @@ def test_a_link_with_the_inner_port_of_a_container_comes_with_the_remedy(tmp_pat
     words = ["share", "photos/new", "--put", "--dir", str(make_folder(tmp_path / "data"))]
     assert "inside the container, 127.0.0.1:9000" in CliRunner().invoke(main, words).stderr
     assert "container" not in CliRunner().invoke(main, [*words, "--endpoint", "http://localhost:9101"]).stderr
+
+
+async def test_long_links_and_public_folders_are_made_listed_and_ended() -> None:
+    async with commands() as (trilith, cluster):
+
+        async def status(url: str) -> int:
+            return (await cluster.call("GET", "/" + url.strip().split("/", 3)[3], key=None)).status
+
+        await cluster.put("/objects/a/b/c")
+        folder = json.loads((await trilith("share", "default/a/", "--json")).stdout)
+        long = (await trilith("share", "default/a/b/c", "--expires", "never")).stdout.strip()
+        assert "with a slash" in (await trilith("share", "default/a", "--expires", "30d", code=3)).stderr
+        public = (await trilith("share", "default/a/", "--public")).stdout.strip()
+        assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 200, 200]
+        listed = (await trilith("share", "default", "--list")).stdout
+        assert [text for text in (folder["id"], long, "no end", "public: default/a/") if text not in listed] == []
+        assert "because default/a/ is" in (await trilith("share", "default/a/b/", "--private", code=1)).stderr
+        await trilith("share", "default/a/", "--private")
+        await trilith("share", "default", "--withdraw", long)
+        await trilith("share", "default", "--withdraw", long, code=3)
+        assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 403, 403]
+
+
+async def test_a_mistyped_key_and_the_word_undo_get_a_hint() -> None:
+    async with commands() as (trilith, _):
+        done = await trilith("rm", "default/mistyped", "--json")
+        assert (json.loads(done.stdout), "no object default/mistyped" in done.stderr) == ({"removed": []}, True)
+        assert "bucket restore" in (await trilith("undo", code=2)).stderr

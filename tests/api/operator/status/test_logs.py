@@ -92,3 +92,18 @@ def test_the_report_of_a_stopped_cluster_has_its_logs_and_no_secret(tmp_path):
         one for one in ("s3cret", "cret@", root["secret_key"], (folder / "cluster.key").read_text()[:32]) if one in text
     ]
     assert CliRunner().invoke(main, ["report", str(file), "--dir", str(folder)]).exit_code not in (0, 8)
+
+
+def test_the_audit_log_is_searched_like_the_other_logs(tmp_path):
+    config = Config(format=1, cluster_id="", base=str(tmp_path))
+    assert search_logs(config, LogFilter(audit=True)) == HostLog(audit=True)
+    lines = [
+        {"time": "2026-03-01T09:30:00.000Z", "method": "PUT", "status": one, "action": "s3:PutObject"}
+        for one in (200, 403)
+    ]
+    (tmp_path / "audit").mkdir()
+    (tmp_path / "audit/api-1.jsonl").write_bytes(b"".join(msgspec.json.encode(line) + b"\n" for line in lines))
+    found = search_logs(config, LogFilter(audit=True)).lines
+    assert [(one.process, one.event, one.level) for one in found] == [
+        ("api-1", "s3:PutObject", level) for level in ("info", "warning")
+    ]

@@ -1,40 +1,22 @@
 """Each request that only MinIO knows is done or refused, and gives no right that the caller lacks."""
 
 import gzip
-from contextlib import asynccontextmanager
 
 import trio
 
 from api.admission.documents import DocumentMemory
 from api.operations.objects import Objects
 from api.s3.minio import archives, forced_deletes, snowball
-from cluster.config import S3Config
 from tests.api.s3.local_dialect import md5
+from tests.api.s3.minio.boxes import LOCKING, VERSIONING, box, keys
 from tests.api.s3.minio.packing import EXTRACT, packed
-from tests.api.s3.permissions.users import allow, policy, root_of, user
+from tests.api.s3.permissions.users import allow, policy, user
 from tests.api.s3.signed_client import EMPTY, HOST, UNSIGNED, code
-from tests.api.whole_cluster import running_cluster
 from tests.polling import until
 from tests.seeded import random_bytes
 
 FORCE = {"x-minio-force-delete": "true"}
-VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
-LOCKING = {"x-amz-bucket-object-lock-enabled": "true"}
 HOLD = {"x-amz-object-lock-legal-hold": "ON"}
-
-
-@asynccontextmanager
-async def box(*stored, like_minio=True, **settings):
-    async with running_cluster(s3=S3Config(like_minio=like_minio, **settings)) as cluster:
-        root = root_of(cluster)
-        for key in ("", *stored):
-            assert code(await root("PUT", f"/box/{key}")) == ""
-        yield root
-
-
-async def keys(root):
-    listed = (await root("GET", "/box?versions")).tree
-    return [one.value("Key") for one in listed.children if one.name in ("Version", "DeleteMarker")]
 
 
 async def put_with_hash(root, target, body, stated, headers):

@@ -11,7 +11,7 @@ from cluster.config import S3Config
 from cluster.errors import Refused
 from cluster.limits import Limits
 from tests.api.s3.local_dialect import md5
-from tests.api.s3.minio.test_requests import LOCKING, VERSIONING, box, keys
+from tests.api.s3.minio.boxes import LOCKING, VERSIONING, box, keys
 from tests.api.s3.permissions.users import root_of
 from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import running_cluster

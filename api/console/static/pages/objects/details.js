@@ -1,9 +1,9 @@
 // The panel of one object: preview, what is known about it, tags, lock, versions, and what can be done with it.
 
 import { html, useState } from "../../vendor/preact.js";
-import { CUSTOMER_KEY, Failure, bucketPath, call, copyHeaders, download, link, objectPath, query, readable } from "../../parts/api.js";
+import { CUSTOMER_KEY, Failure, bucketPath, call, copyHeaders, download, objectPath, query, readable } from "../../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
-import { Copied, Waiting, useLoaded } from "../../parts/fields.js";
+import { Waiting, useLoaded } from "../../parts/fields.js";
 import { fullTime, lastName, plural, size } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { failed, notify } from "../../parts/notices.js";
@@ -13,29 +13,10 @@ import { modeText } from "../encryption.js";
 import { Bypass, ObjectLock } from "../settings/locks.js";
 import { Preview } from "./preview.js";
 import { Rename } from "./rename.js";
+import { Share } from "./share.js";
 
 const VERSIONS_MAX = 1000;
 
-const LIFETIMES = [["1 hour", 3600], ["1 day", 86400], ["7 days", 604800]];
-
-function Share({ bucket, objectKey, version, onClose }) {
-  const [lifetime, setLifetime] = useState(86400);
-  const made = useLoaded(() => link(bucket, objectKey, { version, expires_s: lifetime }), [lifetime]);
-  return html`
-    <${Dialog} title="Share a link" onClose=${onClose}>
-      <fieldset>
-        <legend>The link works for</legend>
-        <div class="choices">
-          ${LIFETIMES.map(([text, seconds]) => html`
-            <label><input type="radio" name="lifetime" checked=${seconds === lifetime} onChange=${() => setLifetime(seconds)} /> ${text}</label>
-          `)}
-        </div>
-      </fieldset>
-      <${Waiting} loaded=${made}>${(url) => html`<${Copied} label="Link" text=${url} />`}<//>
-      <p class="soft">Everybody who has the link can read this object until then. It ends earlier if your access key is removed.</p>
-    <//>
-  `;
-}
 
 function Versions({ bucket, objectKey, onChange }) {
   const [chosen, setChosen] = useState(null);
@@ -103,7 +84,7 @@ const FACTS = [
   ["Replication", ({ replication }) => replication?.toLowerCase()],
   ["Restored until", ({ restored_until: until }) => until && fullTime(until)],
   ["SHA-256", ({ sha256 }) => sha256],
-  ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
+  ["ETag", ({ etag }) => etag],
 ];
 
 function Archived({ about: { bucket, key, version_id: version }, onChange }) {
@@ -125,7 +106,8 @@ export function Facts({ about }) {
   return html`<dl class="facts">${shown.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
-export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
+// `previous` and `next` open the neighbours in the folder, if there are any.
+export function Details({ session, bucket, objectKey, versioned, previous, next, onChange, onClose }) {
   const [dialog, setDialog] = useState(null);
   const about = useLoaded(async (signal) => {
     try {
@@ -143,6 +125,12 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
   };
   return html`
     <${Dialog} side title=${lastName(objectKey)} onClose=${onClose}>
+      ${(previous || next) && html`
+        <div class="actions">
+          <button class="secondary" disabled=${!previous} onClick=${previous}>Previous</button>
+          <button class="secondary" disabled=${!next} onClick=${next}>Next</button>
+        </div>
+      `}
       <${Waiting} loaded=${about}>${(found) => (found ? html`
         ${isFrozen && html`<${Archived} about=${found} onChange=${about.reload} />`}
         ${!isFrozen && (hasCustomerKey ? html`<p class="preview none">${CUSTOMER_KEY}</p>` : html`<${Preview} key=${found.revision} bucket=${bucket} entry=${found} />`)}
@@ -150,14 +138,14 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
           <button disabled=${hasCustomerKey || isFrozen} onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
           <button class="secondary" disabled=${hasCustomerKey} onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
           <button class="secondary" onClick=${() => setDialog("rename")}><${Icon} name="edit" /> Rename</button>
-          <button class="secondary" aria-label="Delete" title="Delete" onClick=${() => setDialog("delete")}><${Icon} name="trash" /></button>
+          <button class="secondary" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
         </div>
         <${Facts} about=${found} />
         <section><h3>Tags</h3><${Tags} bucket=${bucket} objectKey=${objectKey} /></section>
         <${ObjectLock} about=${found} onChange=${about.reload} />
       ` : html`<p class="empty">This object is deleted.</p>`)}<//>
       ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} />`}
-      ${dialog === "share" && html`<${Share} bucket=${bucket} objectKey=${objectKey} onClose=${() => setDialog(null)} />`}
+      ${dialog === "share" && html`<${Share} session=${session} bucket=${bucket} name=${objectKey} onClose=${() => setDialog(null)} />`}
       ${dialog === "rename" && html`<${Rename} bucket=${bucket} from=${objectKey} versioned=${versioned} onDone=${onChange} onRenamed=${onClose} onClose=${() => setDialog(null)} />`}
       ${dialog === "delete" && html`
         <${Deletion} bucket=${bucket} chosen=${{ keys: [objectKey], prefixes: [] }} versioned=${versioned}

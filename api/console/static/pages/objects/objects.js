@@ -18,6 +18,7 @@ import { Details } from "./details.js";
 import { kindOf } from "./preview.js";
 import { useListing } from "./listing.js";
 import { Rename } from "./rename.js";
+import { Share } from "./share.js";
 import { useSorting } from "./sorting.js";
 import { Zip } from "./zip.js";
 
@@ -86,6 +87,7 @@ export function Objects({ route, session }) {
   const [typed, setTyped] = useState("");
   const [isDeleted, setDeleted] = useState(false);
   const [dialog, setDialog] = useState(null);
+  const [round, setRound] = useState(0); // rises when a folder becomes public or private
   const listing = useListing(bucket, folder, typed || starts, isDeleted);
   const about = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
   const isOffered = useOffers(session, bucket, rest);
@@ -124,6 +126,11 @@ export function Objects({ route, session }) {
     about.reload();
     go(["buckets", bucket, made]);
   }
+
+  const files = useMemo(() => entries.filter((entry) => !entry.folder), [entries, entries.length]);
+  const shownAt = query.show ? files.findIndex(({ key }) => key === query.show) : -1;
+  const neighbour = (step) => shownAt >= 0 && files[shownAt + step] && (() => go(["buckets", bucket, folder], { show: files[shownAt + step].key }));
+  useEffect(() => { if (shownAt >= 0 && shownAt === files.length - 1 && !done) sorting.near?.(); }, [shownAt, files.length]);
 
   const row = (index) => {
     const entry = entries[index];
@@ -165,16 +172,17 @@ export function Objects({ route, session }) {
   return html`
     <main class="full">
       <header class="title">
-        <${Path} bucket=${bucket} folder=${folder} />
+        <${Path} key=${round} bucket=${bucket} folder=${folder} />
         <label class="search"><span class="hidden">Find names that begin with</span><${Icon} name="search" />
           <input type="search" placeholder="Name begins with" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>
         <div class="actions">
           ${versioned && isOffered("deleted") && html`<button class="secondary" aria-pressed=${isDeleted ? "true" : "false"} onClick=${() => setDeleted(!isDeleted)}><${Icon} name="restore" /> Deleted</button>`}
-          ${isOffered("search") && html`<a class="secondary" role="button" href=${to(["search", bucket, rest])} aria-label="Search by tags and more" title="Search by tags and more"><${Icon} name="search" /></a>`}
+          ${isOffered("search") && html`<a class="secondary" role="button" href=${to(["search", bucket, rest])} title="Search by tags and more">Search by tags</a>`}
           ${isOffered("timeline") && html`<a class="secondary" role="button" href=${to(["timeline", bucket])} title="Snapshots and undo"><${Icon} name="clock" /> Timeline</a>`}
-          ${isOffered("changes") && html`<a class="secondary" role="button" href=${to(["changes", bucket, folder])} aria-label="Live changes" title="Live changes"><${Icon} name="overview" /></a>`}
-          ${isOffered("settings") && html`<a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket" title="Settings of the bucket"><${Icon} name="settings" /></a>`}
-          <button class="secondary" aria-label="New folder" title="New folder" onClick=${() => setDialog("folder")}><${Icon} name="folder" /></button>
+          ${isOffered("changes") && html`<a class="secondary" role="button" href=${to(["changes", bucket, folder])}><${Icon} name="overview" /> Live changes</a>`}
+          ${isOffered("settings") && html`<a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket"><${Icon} name="settings" /> Settings</a>`}
+          <button class="secondary" onClick=${() => setDialog({ shared: folder })}><${Icon} name="share" /> Share this folder</button>
+          <button class="secondary" onClick=${() => setDialog("folder")}><${Icon} name="folder" /> New folder</button>
           <${FileButton} folder className="secondary spare" onFiles=${(input) => upload(filesOfInput(input))}>Upload a folder<//>
           <${FileButton} multiple onFiles=${(input) => upload(filesOfInput(input))}><${Icon} name="upload" /> Upload<//>
         </div>
@@ -191,6 +199,7 @@ export function Objects({ route, session }) {
           <div class="actions">
             <button class="secondary" onClick=${downloadChosen}><${Icon} name="download" /> Download</button>
             ${selection.keys.size === 1 && html`<button class="secondary" onClick=${() => setDialog({ renamed: [...selection.keys][0] })}><${Icon} name="edit" /> Rename</button>`}
+            ${selection.keys.size === 1 && html`<button class="secondary" onClick=${() => setDialog({ shared: [...selection.keys][0] })}><${Icon} name="share" /> Share</button>`}
             <button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
           </div>
         ` : html`
@@ -210,8 +219,11 @@ export function Objects({ route, session }) {
       `}
       ${dialog === "zip" && html`<${Zip} bucket=${bucket} folder=${folder} chosen=${chosen} onClose=${() => setDialog(null)} />`}
       ${dialog?.renamed && html`<${Rename} bucket=${bucket} from=${dialog.renamed} versioned=${versioned} onDone=${changed} onClose=${() => setDialog(null)} />`}
+      ${dialog?.shared !== undefined && html`
+        <${Share} session=${session} bucket=${bucket} name=${dialog.shared} onChange=${() => setRound(round + 1)} onClose=${() => setDialog(null)} />
+      `}
       ${query.show && html`
-        <${Details} key=${query.show} bucket=${bucket} objectKey=${query.show} versioned=${versioned}
+        <${Details} key=${query.show} session=${session} bucket=${bucket} objectKey=${query.show} versioned=${versioned} previous=${neighbour(-1)} next=${neighbour(1)}
           onChange=${refresh} onClose=${() => go(["buckets", bucket, folder])} />
       `}
     </main>

@@ -4,8 +4,8 @@ MinIO skips every element that it does not know. Here an unknown element stays, 
 may be a mistyped condition.
 """
 
-from api.s3.minio.values import plain_number, plain_tag
 from api.s3.protocol import xml
+from api.s3.protocol.minio_values import plain_number, plain_tag
 
 _OTHER_ROOTS = {
     "Delete": ("DeleteRequest", "DeleteObjects", "DeleteObjectsRequest"),

@@ -1,0 +1,51 @@
+"""`trilith share --public` and `--private`."""
+
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from api.cli.output import print_json, say
+from api.client.http import Client, decode
+from api.client.names import Name, as_folder
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from cluster.errors import Refused
+
+
+def open_to_all(client: Client, name: Name, origin: Callable[[], str], *, listing: bool, as_json: bool) -> None:
+    """Let everybody read a folder, and print the beginning of its objects' URLs."""
+    if (folder := as_folder(name.key)) != name.key:
+        raise click.UsageError(f"--public is for a folder, such as {name}/; for one object, give --expires never")
+    sent = client.send_json("PUT", f"{bucket_path(name.bucket)}/public", {"listing": listing}, {"folder": folder})
+    report, url = decode(sent, dict[str, Any]), f"{origin()}/{name.bucket}/{quote(folder)}"
+    if as_json:
+        print_json({"url": url, **report})
+        return
+    click.echo(url)
+    is_listed = report["access"] == "public-read" or any(one["listing"] for one in _covering(report, folder))
+    lists = "and list the folder" if is_listed else "by their names; --with-listing also opens the list of names"
+    say(f"everybody may read the objects below this address, {lists}")
+
+
+def close(client: Client, name: Name, *, as_json: bool) -> None:
+    """Undo `open_to_all`. Raises Refused (StillPublic) if the bucket's mode or another folder still opens it."""
+    folder = as_folder(name.key)
+    sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
+    report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
+    if report["access"] == "public-read":
+        remedy = f"`trilith bucket set {name.bucket} --access private`"
+        raise Refused("StillPublic", f"{closed} is still public, because the whole bucket is; {remedy} ends that")
+    for one in _covering(report, folder):
+        raise Refused("StillPublic", f"{closed} is still public, because {name.bucket}/{one['folder']} is")
+    if as_json:
+        print_json(report)
+        return
+    say(f"{shown(closed)} is no public folder")
+    for one in report.get("still_public", ()):
+        say(f"the bucket is {'' if one['certain'] else 'possibly '}still open by {shown(one['by'])}")
+
+
+def _covering(report: dict[str, Any], folder: str) -> list[dict[str, Any]]:
+    return [one for one in report.get("public_folders", ()) if folder.startswith(one["folder"])]

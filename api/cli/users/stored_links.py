@@ -1,0 +1,79 @@
+"""What `trilith share` does with links that can be withdrawn. `origin` returns the address for a link."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from shlex import quote as shell_quote
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from api.cli.output import print_json, say, table
+from api.client.http import Client, decode
+from api.client.names import Name
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from cluster.errors import Refused
+
+
+def create(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
+    """Store a link that lasts `lasts_s`, or forever for 0, and print it."""
+    body = {"key": target.key, "expires_s": lasts_s, "version": target.version}
+    try:
+        made = _with_url(decode(client.send_json("POST", _path(target.bucket), body), dict[str, Any]), origin)
+    except Refused as error:
+        if error.code == "NoSuchKey":
+            say("to share a folder, end its name with a slash")
+        raise
+    if as_json:
+        print_json(made | {"method": "GET"})
+        return
+    click.echo(made["url"])
+    until = f"until {_time(made['expires'])}" if made["expires"] else "without an end"
+    say(f"it works {until}; `trilith share {shell_quote(target.bucket)} --withdraw {made['id']}` ends it")
+
+
+def print_all(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
+    """Print the links below a name, and the public folders if the caller may read the bucket's policy."""
+    found = decode(client.call("GET", _path(where.bucket)), dict[str, Any])["links"]
+    links, access = [_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
+    with suppress(Refused):
+        access = decode(client.call("GET", f"{bucket_path(where.bucket)}/access"), dict[str, Any])
+    whole = [{"folder": "", "listing": True}] if access.get("access") == "public-read" else []
+    folders = whole + access.get("public_folders", [])
+    if as_json:
+        print_json({"links": links, "public_folders": folders})
+        return
+    rows = [
+        (one["id"], shown(f"{where.bucket}/{one['key']}"), shown(one["owner"]), _time(one["expires"]), one["url"] or "")
+        for one in links
+    ]
+    if rows:
+        click.echo(table([("ID", "NAME", "OWNER", "UNTIL", "LINK"), *rows]))
+    else:
+        say("there is no link that can be withdrawn; short links to objects are not stored")
+    for one in folders:
+        click.echo(f"public{', with its listing' if one['listing'] else ''}: {where.bucket}/{shown(one['folder'])}")
+
+
+def withdraw(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
+    """End the link with an id, which may also be given as the whole link."""
+    link_id = link_id.rpartition("=")[2][:12] if "=" in link_id else link_id
+    client.call("DELETE", f"{_path(bucket)}/{quote(link_id, safe='')}").body()
+    if as_json:
+        print_json({"withdrawn": link_id})
+    else:
+        say(f"the link {link_id} has ended")
+
+
+def _path(bucket: str) -> str:
+    return f"{bucket_path(bucket)}/links"
+
+
+def _with_url(link: dict[str, Any], origin: Callable[[], str]) -> dict[str, Any]:
+    path = link.pop("path")
+    return {"url": path and origin() + path, **link}
+
+
+def _time(iso: str | None) -> str:
+    return f"{iso[:16].replace('T', ' ')} UTC" if iso else "no end"

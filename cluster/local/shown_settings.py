@@ -1,0 +1,26 @@
+"""The shared settings as `trilith settings list` and the console show them: without secrets. Pure."""
+
+import re
+from typing import Any
+from urllib.parse import urlsplit
+
+from cluster.config import Config
+from cluster.local.settings import setting_keys, setting_value
+
+_PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
+
+
+def shown_settings(config: Config, *, with_defaults: bool) -> dict[str, Any]:
+    """The values by their keys. Without `with_defaults`, only those that were changed."""
+    defaults = Config(format=1, cluster_id="")
+    values = {key: setting_value(config, key) for key in setting_keys(config)}
+    shown = {key: value for key, value in values.items() if with_defaults or value != setting_value(defaults, key)}
+    for key in shown.keys() & {"audit.webhook", "outbound.proxy"}:
+        shown[key] = _PASSWORD.sub(r"\1:[hidden]@", shown[key])
+    if url := shown.get("alerts.webhook"):  # a chat tool has its secret in the path
+        shown["alerts.webhook"] = f"{urlsplit(url).scheme}://{urlsplit(url).netloc.rpartition('@')[2]}/[hidden]"
+    if shown.get("ldap.bind_password"):
+        shown["ldap.bind_password"] = "[hidden]"  # noqa: S105 - it replaces the password
+    for issuer in shown.get("oidc", ()):
+        issuer.update(dict.fromkeys(issuer.keys() & {"client_secret"}, "[hidden]"))
+    return shown

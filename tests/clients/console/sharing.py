@@ -1,0 +1,128 @@
+"""The tasks of sharing in Chromium, at a desk and on a phone. Arguments: the console's URL, and a folder for pictures.
+
+The cluster has the bucket `photos`, the user `app` whose secret is in APP_SECRET, and an audit log.
+"""
+
+import os
+import sys
+from pathlib import Path
+from urllib.error import HTTPError
+
+from browser import Visitor, chromium, fetch
+
+URL, PICTURES = sys.argv[1], Path(sys.argv[2])
+HOSTILE = "<b>&.txt"
+
+
+def status(url):
+    try:
+        fetch(url)
+    except HTTPError as error:
+        return error.code
+    return 200
+
+
+def look(visitor, name):
+    visitor.settle()
+    visitor.check_width()
+    visitor.page.screenshot(path=PICTURES / f"{name}-{visitor.page.viewport_size['width']}.png")
+    visitor.audit()
+
+
+def switch(visitor, label):
+    with visitor.page.expect_response(lambda response: "/public?" in response.url):
+        visitor.field(label).click()
+    visitor.settle()
+
+
+def publish_a_folder(root):
+    root.go("buckets/photos/logos/")
+    root.press("Share this folder")
+    switch(root, "Public: everybody may read the objects")
+    address = root.field("The addresses of the objects begin with").input_value()
+    listing = address.replace("/logos/", "?list-type=2&prefix=logos/")
+    assert (fetch(f"{address}a.txt"), status(listing), status(address.replace("logos/", "secret.txt"))) == (
+        b"a",
+        403,
+        403,
+    )
+    switch(root, "Everybody may also list their names")
+    assert (status(listing), status(listing.removesuffix("logos/"))) == (200, 403)
+    root.see("partly public")
+    look(root, "public")
+    switch(root, "Public: everybody may read the objects")
+    assert status(f"{address}a.txt") == status(listing) == 403
+    root.finish("Share photos/logos/", "Close")
+
+
+def create_link(visitor, lifetime, former=""):
+    visitor.field(lifetime).check()
+    visitor.press("Create a link")
+    visitor.page.wait_for_function(
+        "(old) => ![old, undefined].includes(document.querySelector('[aria-label=Link]')?.value)", arg=former
+    )
+    return visitor.field("Link").input_value()
+
+
+def share_a_folder(app, guest):
+    app.go("buckets/photos/2026/")
+    look(app, "folder")
+    app.press("Share this folder")
+    kept = create_link(app, "No end")
+    app.page.wait_for_timeout(1100)  # links are sorted by their second
+    ended = create_link(app, "30 days", kept)
+    look(app, "links")
+    guest.goto(ended)
+    guest.screenshot(path=PICTURES / f"guest-{guest.viewport_size['width']}.png")
+    guest.get_by_role("link", name="trip/").click()
+    guest.get_by_role("link", name=HOSTILE).click()
+    assert guest.inner_text("body") == "t"
+    app.press("Withdraw")
+    app.see("The link has ended")
+    guest.goto(ended)
+    assert (guest.title(), status(kept)) == ("This link does not work", 200)
+    app.page.get_by_text("Until").wait_for(state="detached")
+    app.press("Withdraw")
+    app.page.get_by_role("heading", name="Links").wait_for(state="detached")
+    app.finish("Share photos/2026/", "Close")
+
+
+def share_an_object(app):
+    app.press("a.txt", "link")
+    app.see("0cc175b9c0f1b6a831c399e269772661")
+    look(app, "object")
+    app.press("Next")
+    app.page.get_by_role("dialog", name="b.txt").wait_for()
+    app.press("Share")
+    assert fetch(create_link(app, "1 year")) == b"b"
+    app.press("Withdraw")
+    app.see("The link has ended")
+
+
+def read_the_cluster(root):
+    for place, text in (
+        ("configuration", "audit.enabled"),
+        ("logs/audit", "s3:PutBucketPolicy"),
+        ("logs/alerts", "alert_sent"),
+    ):
+        root.go(place)
+        root.see(text)
+        look(root, place.rpartition("/")[2])
+
+
+with chromium() as browser:
+    for size in ({"width": 1360, "height": 800}, {"width": 390, "height": 780}):
+        root, app = (Visitor(browser, URL, phone=size["width"] < 400) for _ in range(2))
+        for visitor in (root, app):
+            visitor.page.set_viewport_size(size)
+        root.sign_in(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
+        for key in ("logos/a.txt", "secret.txt", "2026/a.txt", "2026/b.txt", "2026/trip/%3Cb%3E%26.txt"):
+            content = "t" if "trip" in key else key[-5]
+            root.call("PUT", f"rest/buckets/photos/objects/{key}", content, {"content-type": "text/plain"})
+        publish_a_folder(root)
+        app.sign_in("app", os.environ["APP_SECRET"])
+        share_a_folder(app, browser.new_page(viewport=size))
+        share_an_object(app)
+        read_the_cluster(root)
+        root.close()
+        app.close()
