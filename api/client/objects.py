@@ -202,7 +202,7 @@ def is_missing(client: Client, name: Name) -> bool:
     """Whether it is certain that there is no such object or version. A caller who may only delete cannot know."""
     try:
         stat(client, name)
-    except Refused as error:
+    except (Refused, Corrupt) as error:
         return error.code in ("NoSuchKey", "NoSuchVersion")
     return False
 
