@@ -33,6 +33,7 @@ from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
 from api.access.policies.folders import decide_folder
 from api.access.policies.listings import READS, decide_listing
+from api.access.policies.statements import Statement
 from api.access.principal import Context, Facts, Principal, account_id, denied, tag_facts
 from api.admission.places import current_ticket
 from api.http.messages import Notes
@@ -182,6 +183,8 @@ class Authorizer:
         buckets with their `DECIDING_SETTINGS`, so that no bucket costs a query."""
         caller = (await self._principal(call, fresh=False)).caller
         aside, verdicts = replace(call, authority=Authority(), bucket_tags={}), []
+        policies = [attached.policy for attached in caller.identity_policies]
+        allowing = [[one for policy in policies for one in policy.allowing(action)] for action, _ in asked]
         plain: dict[tuple[str, str], tuple[Rules, list[Facts]]] = {}
         for row, settings in zip(listed.buckets, listed.settings, strict=True):
             if settings:
@@ -197,12 +200,11 @@ class Authorizer:
                     ]
                     plain[row.owner, row.region] = bucket_rules(BucketAccessFound(row, {}, 0)), facts
                 (rules, facts), arn = plain[row.owner, row.region], f"arn:aws:s3:::{row.name}"
-                verdicts.append(
-                    [
-                        decide(caller, action, f"{arn}/{key}" if key else arn, known_facts, rules).allowed
-                        for (action, key), known_facts in zip(asked, facts, strict=True)
-                    ]
-                )
+                verdicts.append(verdict := [False] * len(asked))
+                for at, (action, key) in enumerate(asked):
+                    resource = f"{arn}/{key}" if key else arn
+                    if caller.kind == "root" or _may_cover(allowing[at], resource):
+                        verdict[at] = decide(caller, action, resource, facts[at], rules).allowed
             if len(verdicts) % _DECISIONS_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
         return verdicts
@@ -559,6 +561,14 @@ def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
     """
     is_open = any(grant.grantee == ALL_USERS and grant.permission in ("WRITE", "FULL_CONTROL") for grant in rules.acl)
     return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
+
+
+def _may_cover(statements: list[Statement], arn: str) -> bool:
+    """Most of a user's decisions about all buckets end here, before their facts are put together."""
+    for statement in statements:  # noqa: SIM110 - a generator would cost more than the check
+        if statement.may_cover(arn):
+            return True
+    return False
 
 
 def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:

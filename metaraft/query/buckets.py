@@ -6,7 +6,7 @@ from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.query.frequent import usage_of
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, rows_below
-from metaraft.rows.schema import Reader, bucket_key, name_key, setting_key, successor
+from metaraft.rows.schema import Kind, Reader, bucket_key, name_key, prefix, setting_key, successor
 
 
 def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -> BucketsFound:
@@ -18,10 +18,9 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
     after = query.after.partition("\x00")[0][:BUCKET_NAME_CHARACTERS_MAX]
     start = max(begin, name_key(after) + b"\x00") if after else begin
     buckets: list[Bucket] = []
-    settings: list[dict[str, bytes]] = []
-    last, bytes_left, more = "", PAGE_BYTES_MAX, True
+    last, more = "", True
     for rows_read, (_, value) in enumerate(rows.scan(start, successor(begin))):
-        if rows_read == rows_max or bytes_left <= 0:
+        if rows_read == rows_max:
             break
         name = decode_name(value)
         row = rows.get(bucket_key(name.space, name.bucket_id))
@@ -31,17 +30,31 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
             if len(buckets) == limit:
                 break
             buckets.append(bucket)
-            if query.settings:
-                settings.append(found := _settings(rows, bucket, query.settings))
-                bytes_left -= sum(map(len, found.values()))
         last = bucket.name
     else:
         more = False
+    settings: tuple[dict[str, bytes], ...] = ()
+    if query.settings:
+        while (found := _settings(rows, buckets, query.settings)) is None:
+            del buckets[max(1, len(buckets) // 2) :]
+            more, last = True, buckets[-1].name
+        settings = found
     usages = tuple([usage_of(rows, bucket) for bucket in buckets]) if query.with_usage else ()
-    return BucketsFound(tuple(buckets), more, last if more else None, usages, tuple(settings))
+    return BucketsFound(tuple(buckets), more, last if more else None, usages, settings)
 
 
-def _settings(rows: Reader, bucket: Bucket, names: tuple[str, ...]) -> dict[str, bytes]:
-    """One seek finds that a bucket has no settings, as most buckets do."""
-    begin = setting_key(bucket.space, bucket.bucket_id, "")
-    return {name: value for key, value in rows_below(rows, begin) if (name := key[len(begin) :].decode()) in names}
+def _settings(rows: Reader, buckets: list[Bucket], names: tuple[str, ...]) -> tuple[dict[str, bytes], ...] | None:
+    """The settings of each bucket, or None if they are too large for a page. Most buckets have none, so the buckets are
+    taken in the order of their rows, in which one seek passes all of those."""
+    begins = [setting_key(bucket.space, bucket.bucket_id, "") for bucket in buckets]
+    found: dict[bytes, dict[str, bytes]] = {}
+    size, stop, next_key = 0, successor(prefix(Kind.SETTING)), b""
+    for begin in sorted(begins):
+        if next_key < begin:
+            next_key = row[0] if (row := rows.first(begin, stop)) else stop
+        if next_key.startswith(begin):
+            stored = ((key[len(begin) :].decode(), value) for key, value in rows_below(rows, begin))
+            found[begin] = {name: value for name, value in stored if name in names}
+            if (size := size + sum(map(len, found[begin].values()))) > PAGE_BYTES_MAX and len(buckets) > 1:
+                return None
+    return tuple([found.get(begin, {}) for begin in begins])

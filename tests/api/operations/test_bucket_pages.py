@@ -31,6 +31,17 @@ async def test_a_user_lists_its_buckets_by_queries_whose_number_does_not_grow(mo
         assert len(queries) < 8
 
 
+async def test_large_settings_shorten_a_page(monkeypatch):
+    monkeypatch.setattr("metaraft.query.buckets.PAGE_BYTES_MAX", 10)
+    async with running_cluster() as cluster:
+        for name in ("ccc", "aaa", "bbb", "eee"):
+            await root_of(cluster)("PUT", f"/{name}")
+            await root_of(cluster)("PUT", f"/{name}?tagging", TAGS)
+        query = ListBuckets(settings=(BUCKET_TAGS,))
+        assert [one.name for one in (await cluster.read(query)).buckets] == ["aaa"]
+        assert [*map(len, (await read_all_buckets(cluster.read, query)).settings)] == [1, 1, 1, 0, 1]
+
+
 async def test_an_older_leader_is_asked_for_the_details_of_each_bucket():
     async with running_cluster() as cluster:
         root = root_of(cluster)
