@@ -113,7 +113,8 @@ class Copies(Reads):
                 if origin is None:
                     done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
                     written = Written.of(target, done, encryption=self._keys.shown_for(choice))
-                    return replace(written, source_version_id=source.version and which_id(source.version))
+                    named = None if source.version is None else which_id(source.version)
+                    return replace(written, source_version_id=named)
                 shares = is_durable and may_share(origin.found.version, source_key, choice, algorithm)
                 copy = self._share_chunks if shares else self._copy_bytes
                 written = await copy(origin, command, choice, algorithm, renewed, commit_key)

@@ -31,4 +31,4 @@ def plain_query(query: bytes) -> bytes:
     def is_kept(item: bytes) -> bool:
         return not any(value and is_of_application(name, "GET") for name, value in parse_query(item).items())
 
-    return b"&".join(filter(is_kept, dict.fromkeys(query.split(b"&"))))
+    return b"&".join([item for item in dict.fromkeys(query.split(b"&")) if is_kept(item)])
