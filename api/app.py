@@ -382,7 +382,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
 
     app = operator_app(authenticator, administrators, blueprints, SUBJECTS, is_exempt)
     places = Places(config.limits, rates=parts.rates)
-    port = parts.new_port(_with_server(app.respond), port_error, polled=(b"/status", b"/metrics"), places=places)
+    port = parts.new_port(_with_server(app.respond), port_error, places=places)
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return Apps(

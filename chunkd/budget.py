@@ -19,6 +19,7 @@ import trio
 from chunkd.protocol.host_ceiling import Direction
 from chunkd.protocol.patience import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
 from cluster.errors import Unavailable
+from cluster.idle import may_sleep
 from cluster.limits import CHUNK_BYTES
 from cluster.memory import memory_budget
 
@@ -48,6 +49,7 @@ class Budget:
         self._turn_began = math.inf
         self._rest_until = self._yield_until = -math.inf
         self._clients = 0
+        self._used_at = trio.current_time()
         self._clients_since = self._clients_s = 0.0
         self._no_clients = trio.lowlevel.ParkingLot()
 
@@ -65,6 +67,15 @@ class Budget:
         finally:
             self.remove_client()
 
+    @property
+    def is_asleep(self) -> bool:
+        """Whether routine work leaves the drive alone, because nobody has used it for a while (`cluster.idle`)."""
+        return not self._clients and not self.has_transfers and may_sleep(self._used_at)
+
+    def note_use(self) -> None:
+        """Note that the drive is awake."""
+        self._used_at = trio.current_time()
+
     def add_client(self) -> None:
         """Note that a client begins to wait for the disk."""
         if not self._clients:
@@ -75,7 +86,8 @@ class Budget:
         """Note that the wait of a client has ended."""
         self._clients -= 1
         if not self._clients:
-            self._clients_s += trio.current_time() - self._clients_since
+            self._used_at = trio.current_time()
+            self._clients_s += self._used_at - self._clients_since
             if self._no_clients:
                 self._no_clients.unpark_all()
 

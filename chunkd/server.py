@@ -27,7 +27,7 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import DOZE_S, TICK_S, is_idle, tick
+from cluster.idle import DOZE_S, TICK_S, doze, is_idle, tick
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
@@ -38,6 +38,9 @@ from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted, and takes writes."""
+
+PROBE_S = 30.0
+"""Interval of the read from a drive that does not spin (chosen)."""
 
 QUARANTINED_SHOWN_MAX = 1000
 
@@ -127,6 +130,7 @@ class ChunkServer:
                 nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._short_flag.run)
                 nursery.start_soon(self._watch_disk)
+                nursery.start_soon(self._probe_drive)
                 await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             self._background.close()
@@ -179,6 +183,7 @@ class ChunkServer:
         self._store.seen.note_horizon(space_of(request), body.horizon)
         deleted = await self._threads.write(self._store.delete, names, body.horizon)
         if any(deleted):
+            self._threads.budget.note_use()
             self._upkeep.wake_compaction()
         return _results(deleted)
 
@@ -275,7 +280,7 @@ class ChunkServer:
     def _encode_status(self, pollers: messages.PollerReport, space: _Space) -> bytes:
         store, (state, reason, total, free, is_low) = self._store, space
         if state == "ok" and (waited_s := self._threads.client_wait_s) > self._config.timings.transfer_idle_s:
-            state, reason = "read_only", f"its drive is frozen or hangs: a write has waited for {waited_s:.0f} s"
+            state, reason = "read_only", f"its drive is frozen or hangs: an access has waited for {waited_s:.0f} s"
         loading = self._store.is_loading  # read before the figures, which are complete only afterwards
         bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
@@ -323,6 +328,16 @@ class ChunkServer:
         return _encode(self._relay.exchange(body, request.peer.name, trio.current_time()))
 
     # ---- upkeep
+
+    async def _probe_drive(self) -> None:
+        """Notice a drive that dies or hangs at rest, unless a read could wake it."""
+        while self._store.is_solid:
+            await doze(PROBE_S)
+            self._threads.client_writes.append(began := time.monotonic())
+            try:
+                await self._threads.read(self._store.probe)
+            finally:
+                self._threads.client_writes.remove(began)
 
     async def _watch_disk(self) -> None:
         """No event reports an unmount, or that a file system has stopped."""

@@ -40,12 +40,19 @@ class Upkeep:
             nursery.start_soon(self._compact_forever)
             while True:
                 await self._empty_trash()
-                with trio.move_on_after(UPKEEP_S):
-                    await self._became_low.wait()
-                self._became_low = trio.Event()
-                self._close_sources()
+                await self._pause()
                 self.wake_compaction()
                 await self._update_tables()
+
+    async def _pause(self) -> None:
+        """Wait for the next turn. A drive that sleeps gets none, unless it needs room."""
+        while True:
+            with trio.move_on_after(UPKEEP_S):
+                await self._became_low.wait()
+            self._became_low = trio.Event()
+            self._close_sources()
+            if self._is_low or not self._threads.budget.is_asleep:
+                return
 
     def note_space(self, *, is_low: bool) -> None:
         """Work at once when the disk becomes nearly full, because it does not report `full` while it has a trash."""

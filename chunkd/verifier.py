@@ -102,6 +102,9 @@ class Verifier:
         wait_s = min(IDLE_S, self._scrub_s / 4)
         while True:
             await trio.sleep(wait_s)
+            if wait_s and self._threads.budget.is_asleep and scrub.postpone():  # a scrub that catches up has no wait
+                wait_s = min(IDLE_S, self._scrub_s / 100)
+                continue
             try:
                 wait_s = await self._threads.in_turn(scrub.step, self._threads.budget.has_transfers)
             except Unavailable as error:

@@ -9,6 +9,7 @@ same pid. The identity of the folder distinguishes the file from a copy.
 """
 
 import contextlib
+import ctypes
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -33,6 +34,7 @@ FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS"
 _PR_SET_PDEATHSIG = 1
 _PIDFD_OPEN = 434  # the same on all architectures (Linux, scripts/syscall.tbl)
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8  # malloc.h
+_MADV_DONTNEED, _MLOCK_ONFAULT = 4, 1  # sys/mman.h
 
 READY_VARIABLE = "TRILITH_READY_FD"
 """Environment variable with the file descriptor to which a role writes one byte when it serves."""
@@ -126,6 +128,25 @@ def release_memory() -> None:
     """Return freed memory to the system. Starting a process leaves some MiB of freed memory behind."""
     with contextlib.suppress(AttributeError):  # another C library than glibc
         libc.malloc_trim(0)
+
+
+def keep_mapped_pages(keeps: bool) -> None:
+    """Keep in memory each page of the metadata's database that this process reads from now on, or end that. So polls
+    read no drive, even if the kernel reclaims caches. Without CAP_IPC_LOCK that holds only for the file's first
+    bytes, as many as RLIMIT_MEMLOCK allows. The other pages are cached as usual."""
+    with contextlib.suppress(OSError, AttributeError), open("/proc/self/maps", "rb") as maps:
+        for span, *_, path in [line.rstrip().split(maxsplit=5) for line in maps if line.endswith(b".mdb\n")]:
+            start, stop = (int(one, 16) for one in span.split(b"-"))
+            address, length = ctypes.c_void_p(start), ctypes.c_size_t(stop - start)
+            if keeps:
+                length.value = min(length.value, os.stat(path).st_size)
+                advise = libc["madvise"]  # `libc.madvise` has the argument types of another module
+                advise(address, length, _MADV_DONTNEED)  # or all pages that were ever read would be kept
+                if libc.mlock2(address, length, _MLOCK_ONFAULT) != 0:
+                    length.value = min(length.value, resource.getrlimit(resource.RLIMIT_MEMLOCK)[0])
+                    libc.mlock2(address, length, _MLOCK_ONFAULT)
+            else:
+                libc.munlock(address, length)
 
 
 def notify_ready() -> None:

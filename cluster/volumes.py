@@ -47,6 +47,16 @@ def volume_of(folder: Path) -> Volume:
     return Volume()
 
 
+def rotates(folder: Path) -> bool | None:
+    """Whether the drive of a folder spins. None if the kernel does not say, as for a pool or a share. The virtual
+    drives of virtio and Xen call themselves rotational, but never stop. Blocking."""
+    if name := volume_of(folder).drive_name:
+        with suppress(OSError):
+            is_rotational = Path("/sys/block", name, "queue/rotational").read_bytes().strip() == b"1"
+            return is_rotational and not name.startswith(("vd", "xvd"))
+    return None
+
+
 def depth_of(folder: Path) -> int:
     """How many folders lie between the root of a file system and this one: 0 for a whole drive, also in a container.
     Blocking. Raises OSError."""

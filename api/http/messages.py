@@ -45,7 +45,9 @@ SINGLE_HEADERS = frozenset(
 )
 """Headers that are not lists: a repeated one is ambiguous and refused (RFC 9110 5.3)."""
 
-POLLS = frozenset(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))
+POLLS = frozenset(
+    {"minio:metrics", *(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))}
+)
 """The operations that monitors and the console repeat constantly."""
 
 _READ = re.compile(

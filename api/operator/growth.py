@@ -16,6 +16,7 @@ from api.operator.kept_file import KeptFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config
 from cluster.errors import TrilithError
+from cluster.idle import is_asleep
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import ListBuckets
 
@@ -62,13 +63,16 @@ class Growth:
         if space is None or not is_whole or trio.current_time() < self._due_at:
             return
         with suppress(TrilithError):
-            usages = usage_by_name(await read_all_buckets(self._meta.read, ListBuckets(with_usage=True)))
-            sizes = {name: usage.bytes for name, usage in usages.items()}
+            if self._latest and is_asleep():
+                sizes = self._latest.buckets
+            else:
+                usages = usage_by_name(await read_all_buckets(self._meta.read, ListBuckets(with_usage=True)))
+                sizes = {name: usage.bytes for name, usage in usages.items()}
             self._due_at = trio.current_time() + SAMPLE_S
             largest = dict(heapq.nlargest(BUCKETS_MAX, sizes.items(), key=lambda pair: pair[1]))
             sample = Sample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
             self._kept, self._latest = kept_after(self._kept or await self._file.read() or [], sample), sample
-            if sample is not self._kept[0]:
+            if sample is not self._kept[0] and not is_asleep():
                 await self._file.write(self._kept)
 
     def facts(self, room_bytes: int | None) -> GrowthFacts | None:

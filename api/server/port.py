@@ -15,7 +15,7 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
 
 from api.admission.places import FREE_BYTES, Places, Ticket, current_ticket
 from api.http.counters import RequestCounters
-from api.http.messages import NO_BODY, Handler, Notes, Request, Response, Returnable, parse_headers
+from api.http.messages import NO_BODY, POLLS, Handler, Notes, Request, Response, Returnable, parse_headers
 from api.server.connection_limits import ClientGone, ErrorResponse
 from api.server.exchanges import AsgiExchange, Exchange
 from api.server.forwarded import Origin, TrustedProxies
@@ -136,7 +136,7 @@ class ObjectPort:
         """`audit` is called with each request that has ended, its status and its error code.
 
         `origin` takes the address and scheme of the connection and the headers.
-        `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
+        `admit` returns the request that is handled and logged. `polled` has further paths that monitors read
         constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
         request.
         """
@@ -199,7 +199,7 @@ class ObjectPort:
             current_caller.set(OWN_WORK)
             status, code, seconds = reply.status, reply.code, exchange.now() - began
             self._counters.ended(notes.operation, status, code, reply.started_at and reply.started_at - began, seconds)
-            if status != 200 or exchange.path not in self._polled:
+            if status != 200 or (exchange.path not in self._polled and notes.operation not in POLLS):
                 client = client if request is None else request.client
                 method, path, user = exchange.method, exchange.path, notes.user
                 self._request_log.request(

@@ -52,7 +52,7 @@ from api.steward.horizon import SAMPLES, Horizon, period_s
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_postponed, note_round
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.idle import idle_since
+from cluster.idle import idle_since, is_asleep
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -131,14 +131,18 @@ class GarbageCollector:
 
     def _may_find_work(self, now: float) -> bool:
         """A round writes to the log. An idle steward needs one after activity, one when the horizon has passed that
-        activity, and one in each `horizon_s` for orphans and abandoned uploads."""
-        horizon_s, is_due = self._timings.horizon_s, False
+        activity, and one in each `horizon_s` for orphans and abandoned uploads. All wait while it sleeps, unless
+        a disk needs room."""
+        if is_asleep() and not self._horizon.nearly_full:
+            return False
+        horizon_s = self._timings.horizon_s
+        is_due = now >= self._began + horizon_s
         while self._follow_ups and self._follow_ups[0] <= now:
             self._follow_ups.popleft()
             is_due = True
         if is_active := idle_since() >= self._began:
             self._follow_ups.append(now + horizon_s + self._period_s())
-        return is_active or is_due or bool(self._skipped.cursors) or now >= self._began + horizon_s
+        return is_active or is_due or bool(self._skipped.cursors)
 
     def _period_s(self) -> float:
         return period_s(self._timings, nearly_full=self._horizon.nearly_full)

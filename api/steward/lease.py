@@ -4,6 +4,7 @@ No clock can prevent two processes from acting as the holder at the same time, a
 metadata refuses the commands of a replaced steward by their epoch (`metaraft.state.lease`, `metaraft.state.slices`).
 """
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -26,8 +27,8 @@ RENEW_S = STEWARD_LEASE_MS / 1000 / 3
 """Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
 
 IDLE_RENEW_S = 300.0
-"""The interval of an idle steward that rests or is alone. Its renewals only store the counted time, so a power failure
-loses up to this much of it (chosen: a third of the clock's tolerance)."""
+"""The interval of an idle steward that rests (chosen: a third of the longest rest). The only steward of a cluster
+renews just at midnight while it is idle, so a power failure loses the counted time since the last command."""
 
 REST_AFTER_S = 12.0
 """A steward rests this long after its last activity (chosen: the other stewards are idle by then, and the share of a
@@ -111,7 +112,8 @@ class StewardLease:
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_S):
             await self._has_stopped.wait()
-        with trio.move_on_after(IDLE_RENEW_S), trio.move_on_at(after_midnight):
+        idle_s = math.inf if self._share.slices == ALL_SLICES else IDLE_RENEW_S
+        with trio.move_on_after(idle_s), trio.move_on_at(after_midnight):
             while may_doze and is_idle() and not self._has_stopped.is_set():
                 await doze(0)
 

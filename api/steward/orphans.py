@@ -36,6 +36,7 @@ from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
+from cluster.idle import is_asleep
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -100,7 +101,7 @@ class OrphanSweep:
     async def _delete_dropped(self) -> float:
         """Each replica is tried once. The sweeps find what is left, and report a disk that keeps failing."""
         due = []
-        while self._dropped and self._dropped[0][0] <= trio.current_time():
+        while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_asleep():
             due.append(self._dropped.popleft()[1])
         by_disk = grouped(due, lambda replica: replica.disk_id)
         for node in self._nodes.responding():
@@ -113,7 +114,7 @@ class OrphanSweep:
         """Sweep the nearly full disks and those whose sweep has failed, or all disks if that is due."""
         disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
         self._failed = set()
-        is_due = trio.current_time() >= self._due
+        is_due = trio.current_time() >= self._due and not is_asleep()
         if is_due:
             self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
         for node in self._nodes.responding():

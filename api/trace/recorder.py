@@ -10,7 +10,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.data.relay import exchange
-from api.http.messages import POLLS, Notes
+from api.http.messages import Notes
 from api.http.timestamps import iso_time
 from api.server.port import Ended, ObjectPort
 from api.trace.schema import Batch, TracedRequest, Watch
@@ -74,8 +74,6 @@ class Recorder:
 
     def _note(self, ended: Ended) -> None:
         notes, path = ended.notes, ended.path[:PATH_BYTES_MAX].decode("latin-1")
-        if notes.operation in POLLS and ended.status == 200:
-            return
         request = TracedRequest(
             time=iso_time(time.time_ns() // 1_000_000),
             process=self._nodes.me.name,

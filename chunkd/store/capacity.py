@@ -4,7 +4,7 @@ With a capacity, the sizes of all chunk files and packs are summed up, with the 
 the start, which costs a `stat` for each, and from then on as files change. So they are renamed, resized and erased only
 here. Until that sum is complete, the last sum of the process before stands in for it. A file that changes while its
 folder is measured may be counted wrongly until the next start. Members write the mirrors of the metadata, so those
-files are measured each second.
+files are measured each second in which the free space has changed.
 """
 
 import threading
@@ -39,7 +39,7 @@ class Capacity:
         self._saved_bytes = 0
         self._unmeasured: set[Path] = set()  # the folders that `measure` has still to read
         self._changed_bytes = 0  # in the other folders, since `measure` began
-        self._mirrors = (-1, 0)  # the second of the measurement, and the bytes
+        self._mirrors = (-1, -1, 0)  # the second of the measurement, the free space at that time, and the bytes
         self._guard = threading.Lock()
         self._setting = threading.Lock()
         self._measuring = threading.Lock()
@@ -139,9 +139,10 @@ class Capacity:
                 self._add(path, file_size(path) - before)
 
     def _mirror_bytes(self) -> int:
-        if (second := int(time.monotonic())) != self._mirrors[0]:
-            self._mirrors = second, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
-        return self._mirrors[1]
+        second, free = int(time.monotonic()), self.volume_space[1]
+        if second != self._mirrors[0] and free != self._mirrors[1]:  # a drive without changes may be asleep
+            self._mirrors = second, free, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
+        return self._mirrors[2]
 
     def _size(self, path: Path) -> int:
         return file_size(path) if self.bytes_max else 0

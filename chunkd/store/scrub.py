@@ -39,6 +39,10 @@ GATHER_S = 5.0
 YIELD_SHARE = 0.05
 """The scrub pauses for a repair until it is late by this share of its interval (chosen: 17 hours of 14 days)."""
 
+POSTPONED_SHARE = 1 / 12
+"""The scrub leaves a sleeping drive alone until it is late by this share of its interval (chosen: 28 hours of 14 days,
+so it runs each midnight)."""
+
 _log = get_logger("chunkd")
 
 
@@ -114,6 +118,14 @@ class Scrub:
             if self._clock() >= began + TURN_S:
                 return 0.0
         return min(max(-pace.late_s, gather_s), IDLE_S)
+
+    def postpone(self) -> bool:
+        """Let the replicas that are due wait for a later step. False if the scrub is too late for that. Does not
+        block."""
+        self.pace.advance(self._clock(), self._store.count)
+        if may_wait := self.pace.late_s < POSTPONED_SHARE * self._interval_s:
+            self.pace.note_postponed()
+        return may_wait
 
     def _verify_next(self) -> None:
         following = self._names[0]

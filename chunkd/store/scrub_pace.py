@@ -30,7 +30,11 @@ class ScrubPace:
         self._due -= count
         self._verified_since += count
         if self._due <= 0:
-            self._on_time_at, self._verified_since = self._now, 0
+            self.note_postponed()
+
+    def note_postponed(self) -> None:
+        """The scrub has had no reason to work, so the time until now says nothing about its rate."""
+        self._on_time_at, self._verified_since = self._now, 0
 
     @property
     def late_s(self) -> float:

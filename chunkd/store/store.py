@@ -50,6 +50,9 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import is_kept
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
+from cluster.probes import WatchedFiles, probe_by_reading
+from cluster.twin_files import twins
+from cluster.volumes import rotates
 from cluster.waits import SyncTimes, TimedDisk
 
 OPENED_MAX = 4096
@@ -92,6 +95,9 @@ class Store:
         self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
         self.cached_folder = offered_folder(directory)
+        self.is_solid = rotates(directory) is False
+        """Whether the drive is known not to spin, so that a read cannot wake it."""
+        self._format = WatchedFiles()
         self._limits = limits
         self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)
         self.health = health or Health()
@@ -223,6 +229,7 @@ class Store:
             self.wait_loaded()
             self.packs.close()
             self.capacity.save_used()
+            self._format.close()
             self._disk.close(self._lock)
             self._lock = -1
 
@@ -710,12 +717,26 @@ class Store:
     def is_gone(self) -> bool:
         """Whether the folder is no longer this disk: unmounted by force, emptied, hidden by another mount, or on a
         file system that has shut down."""
+        if not self._format.have_changed():
+            return False
+        self._format.watch(twins(self._layout.format))
         try:
-            return bytes.fromhex(layout.read_format(self._layout.root).disk_id) != self.disk_id
+            if bytes.fromhex(layout.read_format(self._layout.root).disk_id) == self.disk_id:
+                return False
+            is_gone = True
         except Refused:
-            return True
+            is_gone = True
         except OSError as error:
-            return error.errno not in OUT_OF_RESOURCES and not self._can_list()
+            is_gone = error.errno not in OUT_OF_RESOURCES and not self._can_list()
+        self._format.close()
+        return is_gone
+
+    def probe(self) -> None:
+        """Read from the drive, and fail the disk if the drive is dead."""
+        try:
+            probe_by_reading(twins(self._layout.format))
+        except OSError as error:
+            self.health.classify_error(error, f"reading {self._layout.root}")
 
     def _can_list(self) -> bool:
         with suppress(OSError):

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from cluster.config import ChunkdConfig, Config, MemberConfig, address
 from cluster.local.hints import program
-from cluster.local.hosts import AddressChange, is_this_host, moved_to, required_host
+from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_to, required_host
 from cluster.local.sections import Document, edit_config
 from cluster.ports import host_of, is_loopback, listen_address, own_addresses, with_host
 
@@ -39,7 +39,7 @@ def own_servers(config: Config) -> tuple[str, list[Server]]:
     hosts: dict[str, list[Server]] = {}
     nodes: list[Server] = [*config.member, *config.chunkd]
     for node in nodes:
-        host = host_of(address(place_of(config, node), config.base))
+        host = may_use_tcp(config, node) and host_of(address(place_of(config, node), config.base))
         if host and config.path(f"{config.identity.tls}/{node.name}.key").exists():
             hosts.setdefault(host, []).append(node)
 

@@ -161,8 +161,14 @@ def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | No
     """The name or address that a host must have to run the node. None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
         return node.host
-    dialled = address(moved_to(config, node) or node.dial or node.listen, config.base)
+    moved = moved_to(config, node) if may_use_tcp(config, node) else ""
+    dialled = address(moved or node.dial or node.listen, config.base)
     return None if isinstance(dialled, UnixAddress) else dialled.host
+
+
+def may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
+    """False if the cluster has only Unix sockets. Nobody then has to read the node's drive, which may be asleep."""
+    return node.listen.startswith("tcp:") or os.path.exists(config.place(config.identity.tls) / "ca.pem")
 
 
 def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:

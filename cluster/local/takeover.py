@@ -35,8 +35,10 @@ COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
 
 def cluster_folder(folder: Path) -> Path:
     """The folder of the cluster that a user means by `folder`."""
+    if has_cluster(folder):  # First: a search for a name that is not there would wake a sleeping drive.
+        return folder
     is_outer = any(os.path.lexists(folder / name) for name in (INNER_NAME, MINIO_NAME))
-    return folder / INNER_NAME if is_outer and not has_cluster(folder) else folder
+    return folder / INNER_NAME if is_outer else folder
 
 
 def outer_folder(folder: Path) -> Path:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.host_files import COPY_FILE
-from cluster.idle import DOZE_S, doze, is_idle, tick
+from cluster.idle import DOZE_S, doze, is_asleep, is_idle, tick, wait_awake
 from cluster.keep_marks import clear_marks, set_mark
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
@@ -52,7 +52,7 @@ INTERVAL_S = 1.0
 """Interval of writes and of decisions."""
 
 READ_FACTS_S = 10.0
-"""Interval in which each drive's space and folders are read. The kernel has them cached, so the drive can sleep."""
+"""Interval in which each drive's space and folders are read, unless this process sleeps."""
 
 RESOLVE_S = 60.0
 """Interval in which the nodes of this host are determined again: a name may not resolve at the start."""
@@ -446,6 +446,7 @@ class MirrorKeeper:
     async def _scrub_when_due(self) -> None:
         while True:
             await doze(READ_FACTS_S)
+            await wait_awake()
             mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
             if mirror is not None and abs(time.time() - mirror.notes.verified_s) >= interval_s > 0:
                 with suppress(TrilithError):  # logged, and in the status
@@ -523,6 +524,8 @@ class MirrorKeeper:
                 self._unread.discard(drive)
             with trio.move_on_after(DOZE_S if is_idle() and self._is_shared(drive) else READ_FACTS_S):
                 await changed.wait()
+            while is_asleep() and drive.works and not self._problem and not changed.is_set():
+                await doze(0)
         self._unread.discard(self._drives.pop(drive.folder))
 
     async def _compare_all(self, drive: Drive, folders: Sequence[MirrorFolder]) -> list[Writer]:

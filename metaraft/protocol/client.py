@@ -16,7 +16,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import is_idle, note_activity, tick
+from cluster.idle import is_idle, note_activity, note_use, tick
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
@@ -247,6 +247,8 @@ class MetaClient:
                 self._is_large[slot] = response.is_large
                 if not response.may_be_fork:
                     await self.learn(response.applied)
+                if not response.is_asleep:
+                    note_use()
                 return response.is_idle
         return False
 

@@ -223,6 +223,8 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     """Whether small objects should stay out of its database (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
     may_be_fork: bool = False
     """Whether the member may be from a fork of the cluster. A client must not adopt its membership then."""
+    is_asleep: bool = False
+    """Whether the metadata has not changed for a while (`cluster.idle`)."""
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, Refused, TrilithError
-from cluster.idle import doze, is_idle
+from cluster.idle import doze, is_asleep, is_idle
 from cluster.limits import LARGE_DATABASE_BYTES_MIN
 from cluster.local.hosts import moved_to, pending_change
 from cluster.log import get_logger
@@ -189,6 +189,7 @@ class MembershipSync:
                 is_idle=is_idle(),
                 is_large=self._store.pages.is_large and self._store.tree_bytes > LARGE_DATABASE_BYTES_MIN,
                 may_be_fork=self._histories.may_be_fork,
+                is_asleep=is_asleep(),
             )
             reply.ok(encode(answer))
 

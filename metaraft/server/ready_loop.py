@@ -26,7 +26,7 @@ from math import inf
 import trio
 
 from cluster.errors import TrilithError, Unavailable
-from cluster.idle import is_idle, note_activity
+from cluster.idle import is_idle, note_activity, note_use
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
@@ -524,6 +524,7 @@ class ReadyLoop:
         self._preview, self._is_database_stuck = None, False
         if self._changes != self._database.changes:
             self._changes = self._database.changes
+            note_use()
             note_activity()
         self._logic.unapplied.note_applied(self.applier.applied)
         self._publish()

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 import lmdb
 import trio
 
+from cluster.idle import wait_awake
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
 from metaraft.rows.lmdb import checked_rows, errors
 from metaraft.rows.schema import Kind
@@ -136,7 +137,8 @@ def _read(txn: "lmdb.Transaction[bytes]", place: bytes, until: float) -> tuple[b
 
 
 async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) -> None:
-    """Scrub until cancelled, starting one each `every_s`, and call `done` after each. Raises DiskFailed."""
+    """Scrub until cancelled, starting one each `every_s` unless the process sleeps, and call `done` after each. Raises
+    DiskFailed."""
     thread = trio.CapacityLimiter(1)
     while True:
         began = trio.current_time()
@@ -148,3 +150,4 @@ async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) 
             await trio.sleep(REST * (trio.current_time() - step))
         done()
         await trio.sleep_until(began + every_s)
+        await wait_awake()

@@ -140,10 +140,29 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
 async def test_the_scrub_goes_on_after_a_drive_that_did_not_respond(store, tmp_path, autojump_clock):
     steps = Mock(side_effect=[Unavailable("DriveHangs", "no response"), 1, inf])
     threads = NoThreads()
-    threads.read = AsyncMock(return_value=SimpleNamespace(step=steps))
+    threads.read = AsyncMock(return_value=SimpleNamespace(step=steps, postpone=bool))
     with trio.move_on_after(10 * module.IDLE_S):
         await Verifier(store, tmp_path, make_config(tmp_path), threads)._scrub_forever()
     assert steps.call_count == 3
+
+
+async def test_the_scrub_of_an_unused_drive_waits_for_midnight_and_then_catches_up(
+    store, tmp_path, autojump_clock, monkeypatch
+):
+    monkeypatch.setattr("cluster.idle.time", SimpleNamespace(time=lambda: 3600 + trio.current_time()))
+    chunks(store, 28)
+    threads = NoThreads()
+    threads.read = AsyncMock(side_effect=lambda call, *given: call(*given, trio.current_time))
+    verifier = Verifier(store, tmp_path, make_config(tmp_path), threads)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(verifier._scrub_forever)
+        await trio.sleep(100)
+        at_start = verifier.status().verified
+        await trio.sleep_until(23 * 3600 - 1)
+        assert (verifier.status().verified, verifier.status().scrub_per_s) == (at_start, None)
+        await trio.sleep(300)
+        assert (verifier.status().verified, verifier.status().scrub_late_s) == (2, 0)  # a day's share of 14 days
+        nursery.cancel_scope.cancel()
 
 
 async def test_all_callers_share_one_budget(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -1,14 +1,18 @@
 """The pauses of periodic tasks, in a process that is active and in one that is idle."""
 
+import re
 from contextlib import asynccontextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
+import lmdb
 import pytest
 import trio
 
 from cluster import idle
 from cluster.config import FILE_NAME, Identity
 from cluster.idle import DOZE_S, DRIFT_SHARE_MAX, TICK_S, allow_idling, doze, is_idle, note_activity, tick
+from cluster.process import keep_mapped_pages
 
 
 @pytest.fixture
@@ -57,6 +61,22 @@ async def test_activity_ends_a_pause_at_once(autojump_clock, idling, pause):
         assert await duration(pause, 0.5) == 0.75
 
 
+async def test_an_idle_process_sleeps_until_midnight_or_use(autojump_clock, idling, monkeypatch):
+    monkeypatch.setattr(idle.time, "time", lambda: 86_000 + trio.current_time())
+    async with idling():
+        assert not idle.is_asleep()
+        await trio.sleep(idle.AWAKE_S)
+        assert idle.is_asleep()
+        await idle.wait_awake()
+        assert 400 <= trio.current_time() <= 400 + DOZE_S
+        await trio.sleep(idle.NIGHT_S + TICK_S)
+        assert idle.is_asleep()
+        note_activity()
+        assert idle.is_asleep()
+        idle.note_use()
+        assert not idle.is_asleep()
+
+
 async def test_a_changed_configuration_is_activity(autojump_clock, idling, tmp_path):
     async with idling():
         (tmp_path / FILE_NAME).touch()
@@ -82,3 +102,24 @@ async def test_the_polls_of_an_active_process_drift_together(
             note_activity()
             assert round(abs(await duration(pause, interval_s) / interval_s - 1), 6) <= DRIFT_SHARE_MAX
         assert round(trio.current_time(), 6) % grid_s == 0
+
+
+def test_a_sleeping_member_keeps_only_the_pages_that_it_reads(tmp_path):
+    def locked_kib():
+        return int(re.search(r"Locked: +(\d+)", Path("/proc/self/smaps_rollup").read_text())[1])
+
+    with lmdb.open(str(tmp_path), map_size=1 << 30) as database:
+        with database.begin(write=True) as rows:
+            for number in range(500):
+                rows.put(b"%d" % number, bytes(3000))
+        with database.begin() as rows:
+            assert len(list(rows.cursor())) == 500
+        keep_mapped_pages(True)
+        try:
+            before = locked_kib()
+            with database.begin() as rows:
+                rows.get(b"7")
+            assert before == 0 < locked_kib()
+        finally:
+            keep_mapped_pages(False)
+        assert locked_kib() == 0

@@ -1,7 +1,7 @@
 """One of the folders that a host was given. At any time its drive may be missing, full, read-only or frozen, or hang.
 
 Each access runs in a thread that can be abandoned. Reads and writes have a thread each, because a frozen drive can
-still be read. The drive is not accessed while nothing changes, so it can spin down.
+still be read. A drive that may spin is not accessed while nothing changes, so it can stop.
 """
 
 import errno
@@ -27,8 +27,9 @@ from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
+from cluster.probes import WatchedFiles, probe_by_reading
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
-from cluster.volumes import depth_of, is_mount_point
+from cluster.volumes import depth_of, has_aborted, is_mount_point, rotates
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
 
 _NODE = re.compile(r"(meta|chunk)-[0-9]+")
@@ -117,6 +118,10 @@ class Folder:
         self._scan = FolderScan()
         self._lock: int | None = None
         self._published: tuple[Endpoints | None] | None = None
+        self._watched = WatchedFiles()
+        self.has_changed = True
+        """Whether the last `look` has found a reason to `read`."""
+        self.rotates: bool | None = None
 
     @property
     def scan(self) -> FolderScan:
@@ -166,19 +171,41 @@ class Folder:
                     self._lock = take_lock(self.path / RUN_NAME, creates=False)
                     if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server did not stop cleanly
                         os.environ[CRASHED_VARIABLE] = "1"
+            if self._lock is not None:
+                inner = (COPY_FILE, "tls", f"{RUN_NAME}/{LOCK_FILE}", *self._scan.files, *self._scan.nodes)
+                self._watched.watch([self.path, *(self.path / name for name in inner)])
             scan = _scan_folder(self.path)
         except OSError:
             self.release()  # the drive must be free to be unmounted
             raise
         if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
             self.known = self.writing.error = None
+            self.rotates = rotates(self.path)
+        if (scan.files.keys(), scan.nodes) != (self._scan.files.keys(), self._scan.nodes):
+            self._watched.close()  # the next scan watches the new names
         self._scan = scan
+
+    def look(self) -> None:
+        """Set `has_changed`, without any access to the drive."""
+        self.has_changed = self._watched.have_changed()
+
+    def probe(self) -> None:
+        """Check that the drive takes writes, without a write. This waits while the drive is frozen. A drive that does
+        not spin must also deliver a file."""
+        if has_aborted(self.path):
+            raise OSError(errno.EIO, "its file system has stopped after an error")
+        try:  # the kernel asks the file system for the right to write before it finds that this is no folder
+            os.rmdir(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
+        except OSError as error:
+            if error.errno in (errno.EROFS, errno.EIO):
+                raise
+        if self.rotates is False:
+            probe_by_reading([self.path / COPY_FILE, self.path / FILE_NAME])
 
     def claim(self) -> None:
         """Lock the folder, and check that it takes writes. Raises Refused (AlreadyRunning, CannotLock) if the lock
         cannot be taken."""
-        with suppress(FileNotFoundError):  # fails on a read-only drive, and waits for a frozen one
-            os.rmdir(self.path / ".trilith-probe")
+        self.probe()
         if self._lock is None:
             if self.path.name == INNER_NAME:
                 self.path.mkdir(exist_ok=True)
@@ -227,6 +254,7 @@ class Folder:
 
     def release(self) -> None:
         lock, self._lock, self._published = self._lock, None, None
+        self._watched.close()
         if lock is not None:
             with suppress(OSError):
                 os.close(lock)

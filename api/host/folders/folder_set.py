@@ -4,7 +4,7 @@
   somebody has made to the plain files in any folder.
 * The folder of a fork (`forks`) is neither used nor changed. A cluster key is dropped only if this history removed it.
 * The processes run from `base`. That is the given folder if there is only one and it can have sockets, and otherwise a
-  work folder.
+  work folder. A server on a spinning drive has a work folder too, because its processes keep reading from `base`.
 * `trilith up` has one folder, keeps no copies unless the folder has them, and takes its disks from `cluster.toml`.
 """
 
@@ -38,7 +38,7 @@ from api.host.folders.places import Contents, Placement, Server, place
 from api.host.folders.work import set_keys, set_link, work_folder
 from cluster.config import FILE_NAME, MISSING, Config, load
 from cluster.disk import is_read_only
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover
 from cluster.local.hosts import is_open_to_hosts
@@ -100,10 +100,13 @@ class FolderSet(ExitStack):
         self._place()
         self._refuse_placement()
         self._write(self._mend_modes, is_start=True)
-        if len(self.folders) == 1 and self.can_run_in_place():
-            self.enter_context(announced(self.base / RUN_NAME))
-        else:
+        if len(self.folders) > 1 or not self.can_run_in_place():
             self.use_work_folder()
+        elif self.is_server and self.folders[0].rotates:
+            with suppress_refused("NoWorkFolder"):
+                self.use_work_folder()
+        if not is_work_folder(self.base):
+            self.enter_context(announced(self.base / RUN_NAME))
         self.refresh(marks=True)
 
     def can_run_in_place(self) -> bool:
@@ -124,6 +127,19 @@ class FolderSet(ExitStack):
         self._in_work = read_files(self.base)
         self._fill_work_folder()
         self._link()
+
+    def needs_refresh(self) -> bool:
+        """Whether a file or a drive has changed since the last refresh, or a drive does not work. This wakes no
+        drive."""
+        if not self.keeps_copies and not is_work_folder(self.base):
+            return False
+        if any(one.problem for one in self.folders):
+            return True
+        self._read(Folder.look, HANG_S)
+        self._write(Folder.probe)
+        if any(one.problem or one.has_changed for one in self.folders):
+            return True
+        return is_work_folder(self.base) and read_files(self.base, self._in_work) != self._in_work
 
     def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
         """Scan all folders, accept the changes of files and drives, and store the new state in each folder.

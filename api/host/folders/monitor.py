@@ -19,9 +19,8 @@ from api.host.folders.folder_set import Finding, FolderSet, fork_finding
 from api.terminal import say
 from api.workers.tasks import ReplaceNode, run_task
 from cluster.backoff import Backoff
-from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig
+from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
-from cluster.identity import file_version
 from cluster.local.endpoints import FAILED_FILE
 from cluster.local.hints import program
 from cluster.local.hosts import is_open_to_hosts
@@ -62,14 +61,14 @@ class FolderMonitor:
     async def run(self) -> None:
         """Watch until the host must restart from a work folder. Raises Unavailable (CannotServe) if a server has lost
         too many nodes to serve."""
-        supervisor, folders, stamp = self._supervisor, self._folders, self._stamp()
+        supervisor, folders = self._supervisor, self._folders
         self._follow_drives()
         async with trio.open_nursery() as nursery:
             while True:
-                supervisor.changed = trio.Event()
+                is_asked, supervisor.changed = supervisor.changed.is_set(), trio.Event()
                 is_down = any(_has_ended(child) for child in supervisor.children)
-                if is_work_folder(folders.base) or is_down or stamp != self._stamp() or self._has_problems:
-                    stamp = self._stamp()
+                is_due = is_down or (is_asked and is_work_folder(folders.base))
+                if is_due or await trio.to_thread.run_sync(folders.needs_refresh):
                     await trio.to_thread.run_sync(self._refresh)
                 must_move = is_down and await trio.to_thread.run_sync(self._must_move)
                 self._follow_drives()
@@ -94,9 +93,6 @@ class FolderMonitor:
         if not self._folders.keeps_copies and not is_work_folder(self._folders.base):
             return math.inf
         return TROUBLE_S if self._supervisor.failed or self._has_problems or self._suspects() else SCAN_S
-
-    def _stamp(self) -> object:
-        return [file_version(self._folders.base / name) for name in (".", FILE_NAME, "tls")]
 
     def _refresh(self) -> None:
         requests = [*(self._folders.base / RUN_NAME).glob(f"*{STORE_SUFFIX}")]

@@ -83,6 +83,7 @@ class Memory:
     resolved_until: dict[str, float] = field(default_factory=dict)  # by host name
     outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))  # for LDAP and DNS
     minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # a drive may hang
+    minio_found: tuple[list[Path], bool] | None = None  # the folders with MinIO's files, and whether MinIO has run
 
 
 @dataclass

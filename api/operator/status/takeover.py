@@ -7,6 +7,7 @@ import trio
 from api.http.counters import Row
 from api.operator.status.report import NAMES_MAX, Report, Survey
 from cluster.config import Config, TakeoverConfig
+from cluster.idle import is_asleep
 from cluster.local.takeover import MINIO_NAME, REPORT_FILE, may_have_run, minio_folders
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -26,11 +27,12 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         names = ", ".join(state.first_losses) + ", ..." * (state.losses > len(state.first_losses))
         text = f"the takeover from MinIO left out {plural(state.losses, 'item')}: {names}"
         report.add("advice", f"{text}; its start wrote the reasons to .trilith/{REPORT_FILE}")
-    folders, has_run = list[Path](), False
-    with trio.move_on_after(_LOOK_S):
-        folders, has_run = await trio.to_thread.run_sync(
-            _look, config, state, abandon_on_cancel=True, limiter=survey.memory.minio_folders
-        )
+    if (memory := survey.memory).minio_found is None or not is_asleep():
+        with trio.move_on_after(_LOOK_S):
+            memory.minio_found = await trio.to_thread.run_sync(
+                _look, config, state, abandon_on_cancel=True, limiter=memory.minio_folders
+            )
+    folders, has_run = memory.minio_found or ([], False)
     where = ", ".join(map(str, folders))
     if has_run:
         advice = (

@@ -83,6 +83,7 @@ def _replace_system_calls() -> None:
     replace_everywhere(offered_folder, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7))
     replace(SharedMemory, use_huge_pages=ignore)
     replace_everywhere(process.release_memory, ignore)
+    replace_everywhere(process.keep_mapped_pages, ignore)
     replace_everywhere(installed.guard_imports, ignore)
     replace_everywhere(state_clock.is_synchronized, lambda: not WORLD.process.host.offset_s)
     roots = work_folder.roots

@@ -1,0 +1,75 @@
+"""An idle server leaves its drives alone while monitors ask it."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+from api.http.timestamps import iso_second
+from cluster.idle import NIGHT_S
+from tests.driver import Site, trilith
+from tests.probe.mounted_drives import Drives
+from tests.probe.servers import Server, contents
+
+pytestmark = pytest.mark.probe
+
+
+def files_of(folders):
+    return {one: one.lstat().st_mtime_ns for folder in folders for one in (folder, *folder.rglob("*"))}
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("drives", [1, 4])
+def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
+    site = Site()
+    site.start(drives=drives, timings={"horizon_s": 310, "renew_s": 60, "scrub_interval_s": 100})
+    folders, body = [drive.folder for drive in site.servers[0].drives], site.put("kept", 300_000)
+    site.put("deleted")
+    site.run("rm", "files/deleted")
+    site.run("lifecycle", "add", "files", "--expire-days", "30")
+    site.run("backup", "add", site.new_drive("usb").folder, "--full", "--every", "1d")
+    site.http.s3("PUT", "/locked", b"", {"x-amz-bucket-object-lock-enabled": "true"})
+    until = iso_second(int(1000 * (time.time() + 900)))
+    lock = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": until}
+    version = site.http.s3("PUT", "/locked/key", b"", lock | {"content-md5": "1B2M2Y8AsgTpgAmY7PhCfg=="}).headers
+    time.sleep(NIGHT_S + 60)  # the seed starts at midnight
+    before = files_of(folders)
+    for _ in range(15):
+        assert site.http("GET", "/minio/health/status", key=False).status == 200
+        assert site.operator("GET", "/metrics").status == 200
+        time.sleep(30)
+    assert site.status()["state"] == "ok"
+    assert files_of(folders) == before
+    assert site.http.s3("DELETE", f"/locked/key?versionId={version['x-amz-version-id']}").status == 204
+    assert site.http.s3("GET", "/files/kept").body == body
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_rotational", [True, False])
+def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
+    def accesses():
+        fields = (device / "stat").read_text().split()
+        return int(fields[0]), int(fields[4])
+
+    def watch(seconds):
+        before = accesses()
+        for _ in range(seconds // 5):
+            assert server.http("GET", "/minio/health/status", key=False).status == 200
+            assert server.compactions() == 0
+            time.sleep(5)
+        trilith("status", drive, enter=drives.enter)
+        return tuple(after > count for after, count in zip(accesses(), before, strict=True))
+
+    if (time.time() + 600) % 86_400 < 600 + NIGHT_S:
+        pytest.skip("a server is awake after midnight")
+    with Drives(folder) as drives:
+        number = drives.seen(drive := drives.mount("d", "ext4")).stat().st_dev
+        device = Path(f"/sys/dev/block/{number >> 8}:{number & 255}")
+        drives.callback((flag := device / "queue/rotational").write_text, flag.read_text())
+        flag.write_text(str(int(is_rotational)))
+        with Server(drive, enter=drives.enter, new=True) as server:
+            server.put(objects := contents(2))
+            assert any(not watch(70)[1] for _ in range(5))
+            Path("/proc/sys/vm/drop_caches").write_text("3")
+            assert watch(70) == (not is_rotational, False)
+            assert not server.lacks(objects)
