@@ -275,7 +275,11 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(
-        config.audit, config.place(config.audit.directory), name, wait_resumed=data.nodes.space.wait_resumed
+        config.audit,
+        config.place(config.audit.directory),
+        name,
+        wait_resumed=data.nodes.space.wait_resumed,
+        base=config.base,
     )
     data.nodes.workers.states += audit.workers
     logins = FailedLogins(config.timings.failed_login_s)

@@ -18,6 +18,9 @@ APPLIED_VARIABLES_FILE = "variables.applied"
 FIRST_LAYOUT_FILE = "layout.first"
 """States whether the cluster began as one of `trilith server` (`cluster.local.first_layout`)."""
 
+LAYOUT_FILE = "layout.json"
+"""Has the size of a server, and its change in progress (`cluster.local.server_layout`)."""
+
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 AUTHORITY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
@@ -58,6 +61,7 @@ HOST_FILES = (
     HostFile("joining.json"),
     HostFile(APPLIED_VARIABLES_FILE, is_needed=True),
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
+    HostFile(LAYOUT_FILE, is_needed=True),
     HostFile("settings.applied.toml"),
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # last: it marks a cluster until all else is set aside
 )

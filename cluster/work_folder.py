@@ -16,7 +16,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
+from typing import Literal
 
+import msgspec
+
+from cluster.errors import UNDECODABLE
 from cluster.host_files import OWN_FILES
 from cluster.linux import fcntl
 
@@ -34,12 +38,52 @@ INNER_NAME = ".trilith"
 """The name of a cluster's folder inside a folder of MinIO (`cluster.local.takeover`)."""
 
 FINDINGS_FILE = "folders.json"
-"""In `run`: the supervisor's findings about the folders, as lists of severity, text, the words of a command, and the
-nodes of the folder if the supervisor is filling it again."""
+"""In `run`: the supervisor's findings about the folders, as a list of `FolderFinding`."""
+
+DRIVES_FILE = "drives.json"
+"""In a work folder: the folders of its server, as a list of `ServerFolder`."""
 
 UNSTORED_FILE = "unstored"
 """In `run` of a work folder, while no drive takes changes. It has the cause."""
 _PREFIX = "trilith-run-"
+
+
+class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
+    """A finding of the supervisor, with the `words` of its command. A finding that has `nodes` is the cause of their
+    faults. The status adds what the cause means for clients, and then the `remedy`. `progress` needs no operator."""
+
+    severity: Literal["degraded", "advice"]
+    text: str
+    words: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    remedy: str = ""
+    folder: str = ""
+    progress: bool = False
+
+    @property
+    def subject(self) -> str:
+        """The name of the cause. Other hosts know a drive only by its disk."""
+        return min(self.nodes, default="layout")
+
+    @property
+    def with_remedy(self) -> str:
+        return ". ".join(filter(None, (self.text, self.remedy)))
+
+
+class ServerFolder(msgspec.Struct, frozen=True):
+    """A folder in which a server has members or disks, also if the folder is missing."""
+
+    path: str
+    nodes: tuple[str, ...]
+    works: bool
+
+
+def server_folders(base: str | Path) -> list[ServerFolder]:
+    """The folders of a server that runs from a work folder; none for any other host. Reads no drive."""
+    with suppress(OSError, *UNDECODABLE):
+        if is_work_folder(base):
+            return msgspec.json.decode(Path(base, DRIVES_FILE).read_bytes(), type=list[ServerFolder])
+    return []
 
 
 def roots(uid: int) -> list[Path]:

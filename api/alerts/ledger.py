@@ -1,7 +1,8 @@
 """Decides which problems a process announces. Pure: the caller passes the time.
 
 * A problem begins when it has lasted `BEGIN_S`, or `PASSING_S` if it is expected to pass by itself. It ends when no
-  process has seen it for `END_S`. That time does not run while its subject is unknown or its host is down.
+  process has seen it for `END_S`. That time does not run while its subject is unknown or its host is down. The problem
+  of a drive or a host also lasts while the repair is in progress. Progress itself is never announced.
 * Each process publishes what it sees, and what the webhook has been told. For each problem the latest entry counts.
 * Of the processes that see a problem, the first by name announces the begin. The first of all announces the end. A
   process with more failed attempts comes later, so all take turns while the webhook does not accept a message.
@@ -63,9 +64,10 @@ class News:
 
 
 def identity(finding: Finding) -> str:
-    """The name of a problem on all hosts and at all times. It stands for the first clause, without its counts."""
+    """The name of a problem on all hosts and at all times. It stands for its cause, or else for the first clause
+    without its counts."""
     clause = _COUNTS.sub("", _DETAILS.sub("", finding.text))
-    return hashlib.sha256(f"{finding.subject} {clause}".encode()).hexdigest()[:12]
+    return hashlib.sha256((finding.cause or f"{finding.subject} {clause}").encode()).hexdigest()[:12]
 
 
 class Ledger:
@@ -107,7 +109,7 @@ class Ledger:
         before, self._since = self._since, {}
         self._due = {key: one for key, one in self._due.items() if key not in announced}
         for one in facts.findings:
-            if not one.is_problem or (one.severity == "unknown" and facts.state == "unavailable"):
+            if not one.is_problem or one.progress or (one.severity == "unknown" and facts.state == "unavailable"):
                 continue
             key, due_at = identity(one), math.inf
             for wait_s in (PASSING_S,) if one.passing else (PASSING_S, BEGIN_S):
@@ -129,4 +131,5 @@ class Ledger:
 def _is_hidden(finding: Finding, facts: StatusFacts) -> bool:
     """Whether the status would lack the problem although it lasts."""
     is_down = any(host.name == finding.host and host.state == "down" for host in facts.hosts)
-    return is_down or facts.leader is None or finding.subject in facts.unknown
+    is_repaired = bool(finding.cause) and any(one.progress for one in facts.findings)
+    return is_down or is_repaired or facts.leader is None or finding.subject in facts.unknown

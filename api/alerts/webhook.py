@@ -33,7 +33,8 @@ async def post(config: Config, state: str, news: News) -> None:
 
 def _encode(config: Config, state: str, news: News) -> bytes:
     lines = [f"Trilith {config.cluster_id[:8]} {config.s3.public_url}".rstrip() + f": {state}"]
-    lines += [f"Problem: {one.line}" for one in news.begun.values()]
+    for one in news.begun.values():
+        lines += [f"Problem: {one.line}", *(f"- {detail}" for detail in one.details)]
     lines += [f"Ended: {one.text.partition('. ')[0]}" for one in news.ended.values()]
     text = _MARKUP.sub("\\g<0>\N{ZERO WIDTH SPACE}", "\n".join(" ".join(line.splitlines()) for line in lines))
     chats = {"text": text, "content": text[:CONTENT_CHARACTERS_MAX]}

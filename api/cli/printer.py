@@ -17,7 +17,7 @@ class Printer(Observer):
     """Prints the result line by line. With `as_json` it only collects the `outcome`. With `yes` it asks no question."""
 
     def __init__(self, *, as_json: bool = False, yes: bool = False) -> None:
-        self.as_json, self._yes = as_json, yes
+        self.as_json, self.is_confirmed = as_json, yes
         self.outcome = DiskOutcome(lines=())
         self.warning_prefix = "warning"
 
@@ -35,7 +35,7 @@ class Printer(Observer):
             say(f"{self.warning_prefix}: {shown(warning)}")
 
     def confirm(self) -> None:
-        if not self._yes:
+        if not self.is_confirmed:
             confirm()
 
 

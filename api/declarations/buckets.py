@@ -4,6 +4,7 @@ import sys
 
 from msgspec.structs import asdict
 
+from api.data.coding.bucket_schemes import CHOSEN
 from api.declarations import bucket_access, bucket_rules, inventories
 from api.declarations.kinds import Fields, Kind, Part
 from api.declarations.quotas import quota_parts
@@ -22,7 +23,13 @@ from api.s3.settings import cors
 from cluster.errors import Refused
 from metaraft.protocol.bucket_snapshots import Schedule
 from metaraft.protocol.commands.bucket_snapshots import SetHistory, SetSchedules
-from metaraft.protocol.commands.buckets import SetBucketEncryption, SetCompression, SetScheme, SetVersioning
+from metaraft.protocol.commands.buckets import (
+    SetBucketEncryption,
+    SetBucketSetting,
+    SetCompression,
+    SetScheme,
+    SetVersioning,
+)
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.rewrites import EncryptExisting
@@ -45,6 +52,13 @@ async def _create(site: Site, name: str, table: BucketTable) -> None:
     region = Regions(site.config.s3.region).parse_constraint(table.region or "")
     settings = settings_with_acls() if site.config.s3.new_buckets == "acls" else {}
     await site.buckets.create(name, call, scheme, region=region, settings=settings)
+    if scheme is not None:
+        await _note_chosen(site, name)
+
+
+async def _note_chosen(site: Site, name: str) -> None:
+    if site.config.is_server:
+        await site.commit(SetBucketSetting(name, CHOSEN, b"1"))
 
 
 def _defaults(site: Site, _name: str) -> Fields:
@@ -82,6 +96,7 @@ async def _write_scheme(site: Site, name: str, table: BucketTable) -> None:
     scheme = await site.buckets.scheme(table.copies, table.coded, site.call())
     assert scheme is not None, "a part is written only if the file has one of its fields"
     await site.commit(SetScheme(name, scheme))
+    await _note_chosen(site, name)
 
 
 async def _read_versioning(site: Site, name: str) -> Fields:

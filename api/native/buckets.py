@@ -4,6 +4,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from api.data.coding.bucket_schemes import CHOSEN
 from api.http.messages import Response
 from api.native import descriptions, schema
 from api.native.bodies import json_response, read_whole
@@ -70,15 +71,17 @@ class BucketHandlers:
         self._access = access
         self._cursors = cursors
         self._limits = config.limits
+        self._is_server = config.is_server
         self._horizon_s = config.timings.horizon_s
 
     @described("create_bucket", body=NewScheme | None, returns=schema.BucketEntry, status=201)
     async def put(self, request: NativeRequest) -> Response:
         """Create a bucket: 201."""
         scheme = await self._scheme(request, "a bucket, whose only field is copies or coded")
-        bucket = await self._buckets.create(
-            request.bucket, request.call, scheme, settings=self._access.first_settings()
-        )
+        settings = self._access.first_settings()
+        if scheme is not None and self._is_server and await self._buckets.level(request.call):
+            settings |= {CHOSEN: b"1"}  # level 0 stands for old members, which may refuse settings
+        bucket = await self._buckets.create(request.bucket, request.call, scheme, settings=settings)
         return json_response(201, descriptions.bucket_entry(bucket))
 
     async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
@@ -139,6 +142,8 @@ class BucketHandlers:
         if scheme is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
         await self._rewrites.set_scheme(request.bucket, scheme, request.call)
+        if self._is_server:
+            await self._buckets.set_setting(request.bucket, CHOSEN, b"1", request.call)
         return await self.get_copies(request)
 
     @described("plan_rewrite", returns=schema.RewritePlan)

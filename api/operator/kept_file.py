@@ -1,5 +1,7 @@
-"""A small JSON file beside the logs, in which an API process keeps observations over a restart."""
+"""A small JSON file beside the logs, in which an API process keeps observations over a restart. A server has
+it in each of its folders."""
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +12,7 @@ import trio
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE
+from cluster.work_folder import server_folders
 
 _WAIT_S = 2.0
 
@@ -25,20 +28,26 @@ class KeptFile[T]:
         self._stored: T | None = None
 
     async def read(self) -> T | None:
-        await self._access(lambda file: msgspec.json.decode(file.read_bytes(), type=self._shape))
+        def load(files: list[Path]) -> T:
+            newest = max(filter(os.path.exists, files), key=os.path.getmtime, default=files[0])
+            return msgspec.json.decode(newest.read_bytes(), type=self._shape)
+
+        await self._access(load)
         return self._stored
 
     async def write(self, value: T) -> None:
         """Store a value, unless it is empty or the file has it. The caller must not change the value afterwards."""
 
-        def store(file: Path) -> T:
-            write_file(file, msgspec.json.encode(value), 0o600)
+        def store(files: list[Path]) -> T:
+            for file in files:
+                write_file(file, msgspec.json.encode(value), 0o600)
             return value
 
         if value and value != self._stored:
             await self._access(store)
 
-    async def _access(self, call: Callable[[Path], T]) -> None:
-        file = Path(self._config.home, self._config.run, self._name)
+    async def _access(self, call: Callable[[list[Path]], T]) -> None:
+        folders = [one.path for one in server_folders(self._config.base) if one.works] or [self._config.home]
+        files = [Path(folder, self._config.run, self._name) for folder in folders]
         with trio.move_on_after(_WAIT_S), suppress(OSError, *UNDECODABLE):
-            self._stored = await trio.to_thread.run_sync(call, file, abandon_on_cancel=True, limiter=self._thread)
+            self._stored = await trio.to_thread.run_sync(call, files, abandon_on_cancel=True, limiter=self._thread)

@@ -27,7 +27,10 @@ class Finding(msgspec.Struct, frozen=True):
     `host` and `folder` are those of the node at fault, or else of the responding process; empty means unknown, or the
     only host. `command` runs on that host. It mends the fault, or examines one whose cause is outside the cluster.
     `since` is the start, if the cluster has stored it. The responding process has `seen` it from that time on.
-    A `passing` problem is expected to end without an operator, as after the orderly stop of a host.
+    A `passing` problem is expected to end without an operator, as after the orderly stop of a host. `progress`
+    marks work that the cluster does by itself, such as a repair: the state is not `ok` yet, but nothing is to be done.
+    `cause` names the failed drive or the lost host that a finding is about, and stays the same while the text changes.
+    `details` has the consequences, which are then no findings of their own.
     """
 
     severity: Severity
@@ -39,6 +42,9 @@ class Finding(msgspec.Struct, frozen=True):
     seen: str | None = None
     command: str = ""
     passing: bool = False
+    progress: bool = False
+    cause: str = ""
+    details: tuple[str, ...] = ()
 
     @property
     def is_problem(self) -> bool:

@@ -76,6 +76,7 @@ class RecoveryOptions:
     admin_port: int | None
     force: bool
     plan: bool
+    new_drives: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -111,10 +112,14 @@ class Findings:
 
     @property
     def is_whole(self) -> bool:
-        """Whether all disks, objects and keys are here, and no damaged source may have had a later state."""
+        return self.has_all_objects and not self.missing_disks
+
+    @property
+    def has_all_objects(self) -> bool:
+        """Whether all objects and keys are here, and no damaged source may have had a later state."""
         is_damaged = any(one.damage for one in self.found.sources)
         has_keys = all(one.opens for one in self.state.named_keys)
-        return has_keys and not (self.missing_disks or self.census.unreadable or is_damaged)
+        return has_keys and not (self.census.unreadable or is_damaged)
 
     @property
     def other_hosts(self) -> list[str]:
@@ -160,7 +165,7 @@ def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
     for disk in map(Path, options.disks):
         refuse_outside_sandbox(folder, disk)
         require_access(disk)
-    for one in options.member_dir:
+    for one in (*options.member_dir, *options.new_drives):
         prepare_folder(folder, Path(one), plan=options.plan)
     if options.backup and is_file:
         options = dataclasses.replace(options, backup=str(readable(Path(options.backup))))
@@ -240,6 +245,7 @@ def _begin(folder: Path, options: RecoveryOptions, review: Review) -> steps.Reco
         aside=str(free_aside(folder)),
         advice=tuple(next_steps(findings)),
         is_whole=findings.is_whole,
+        has_all_objects=findings.has_all_objects,
     )
     if options.plan:
         return plan

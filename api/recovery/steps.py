@@ -46,7 +46,8 @@ _USUAL = Identity()
 
 class Recovery(msgspec.Struct, frozen=True):
     """A confirmed plan. `members` are the folders of old members, and `aside` gets the other old files. `advice` says
-    what the operator does next. The cluster `is_whole` if it has all its disks and can read all objects."""
+    what the operator does next. The cluster `is_whole` if it has all its disks and can read all objects. It
+    `has_all_objects` if only disks are missing."""
 
     facts: Restored
     shape: Shape
@@ -57,6 +58,7 @@ class Recovery(msgspec.Struct, frozen=True):
     advice: tuple[str, ...]
     is_whole: bool
     is_set_aside: bool = False
+    has_all_objects: bool = False
 
 
 def stored_plan(folder: Path, name: str = PLAN_FILE) -> Recovery | None:

@@ -7,13 +7,10 @@ does not take or that the webhook rejects are dropped. The next line written to 
 line contains a secret, a signature or a query string.
 """
 
-import errno
 import math
-import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -24,21 +21,15 @@ from api.http.messages import POLLS, Notes, Request
 from api.http.timestamps import iso_time
 from api.outbound.http import Service
 from api.outbound.retry_after import retry_after_s
+from api.server.audit_files import AuditFiles
 from api.workers.states import WorkerState
 from cluster.backoff import Backoff
 from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
-from cluster.limits import MIB
-from cluster.linux import fcntl
+from cluster.idle import doze
 from cluster.log import get_logger
 from cluster.tasks import move_on_after_running
 from cluster.text import plural, printable_json
-
-FILE_BYTES_MAX = 64 * MIB
-"""A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
-
-FILES = 5
-"""Files that are kept, the current one included."""
 
 QUEUE_MAX = 10_000
 """Lines that wait for one destination (chosen: some seconds of the busiest process). Allowed reads may fill half of
@@ -54,6 +45,9 @@ NAME_CHARS_MAX = 1200
 
 BATCH_S = 0.5
 """How long lines are collected."""
+
+COPY_S = 1.0
+"""How often a server looks for a folder that lacks earlier lines."""
 
 WEBHOOK_S = 10.0
 """How long the webhook may be silent during a post."""
@@ -111,7 +105,7 @@ class Line(msgspec.Struct, omit_defaults=True):
 
 class AuditLog:
     """The audit log of one API process. `now` is the wall clock. Lines for the webhook wait in their queue until
-    `wait_resumed` returns."""
+    `wait_resumed` returns. If `base` is the work folder of a server, each of its folders gets the file."""
 
     def __init__(
         self,
@@ -120,12 +114,14 @@ class AuditLog:
         name: str,
         now: Callable[[], float] = time.time,
         wait_resumed: Callable[[], Awaitable[None]] | None = None,
+        base: str = "",
     ) -> None:
         self._now = now
         self._has_reads = config.reads
         self._destinations: list[_Destination] = []
+        self._files = AuditFiles(folder / f"{name}.jsonl", base, config.directory)
         if config.enabled:
-            self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
+            self._destinations.append(_Destination("file", self._files.append))
             if config.webhook:
                 # A post has its own event loop in the thread, so that the end of `run` does not abort it.
                 webhook = _Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines), wait_resumed)
@@ -152,6 +148,11 @@ class AuditLog:
         async with trio.open_nursery() as nursery:
             for destination in self._destinations:
                 nursery.start_soon(destination.run)
+            while self._destinations and self._files.has_copies:
+                if self._files.is_due:
+                    with suppress(OSError):
+                        await trio.to_thread.run_sync(self._files.append, b"", abandon_on_cancel=True)
+                await doze(COPY_S)
             await trio.sleep_forever()
 
 
@@ -267,30 +268,6 @@ class _Destination:
 def _after_dropped(line: Line, count: int) -> Line:
     """The line with `count` added to `dropped`. Makes a copy, because the destinations share a line."""
     return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line
-
-
-def _append(file: Path, lines: bytes) -> None:
-    file.parent.mkdir(mode=0o700, exist_ok=True)
-    fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-    try:
-        with suppress(OSError):
-            fcntl.flock(fd, fcntl.LOCK_EX)  # the extra processes of a node share its file
-        written = os.write(fd, lines)
-        size = os.fstat(fd).st_size
-        if written < len(lines):
-            os.ftruncate(fd, size - written)  # half a line would spoil the next one
-            raise OSError(errno.ENOSPC, f"{file} took only {written} of {len(lines)} bytes")
-        if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
-            for number in range(FILES - 1, 0, -1):
-                older = _numbered(file, number - 1)
-                if older.exists():
-                    older.replace(_numbered(file, number))
-    finally:
-        os.close(fd)
-
-
-def _numbered(file: Path, number: int) -> Path:
-    return file.with_name(f"{file.name}.{number}") if number else file
 
 
 async def _post(webhook: str, lines: bytes) -> None:

@@ -25,7 +25,13 @@ class PrepareMember(msgspec.Struct, frozen=True, tag="prepare_member"):
     incarnation: str
 
 
-type Task = ReplaceNode | PrepareMember
+class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
+    """Give a server disks in the `new` folders, and continue to fit it to its drives (`api.admin.local.reshape`)."""
+
+    new: tuple[str, ...]
+
+
+type Task = ReplaceNode | PrepareMember | Reshape
 
 
 async def run_task(config: Config, task: Task) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import trio
 
+from cluster.disk import FULL
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
 from cluster.local.exits import readable
@@ -31,6 +32,7 @@ class LogPipe:
     def __init__(self) -> None:
         self._ends: tuple[int, int] | None = None
         self._tail = self._pending = b""
+        self._refused = b""  # by a failed drive; these lines go before the next ones, for which another drive may serve
         self._file: Callable[[], Path] = Path
         self._show: Callable[[bytes], None] | None = None
         self._busy: set[Path] = set()
@@ -99,8 +101,12 @@ class LogPipe:
 
     def _append(self, file: Path, lines: bytes) -> None:
         self._busy.add(file)
-        with suppress(OSError):
+        lines, self._refused = self._refused + lines, b""
+        try:
             set_aside(file, FILE_BYTES_MAX)
             with file.open("ab") as log:
                 log.write(lines)
+        except OSError as error:
+            if error.errno not in FULL:  # a full drive may have taken a part
+                self._refused = lines if len(lines) <= _PIPE_BYTES else b""
         self._busy.discard(file)

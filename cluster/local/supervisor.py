@@ -118,6 +118,7 @@ class Child:
     returns: bool = False  # to be added again once it has ended
     is_replaceable: bool = False  # without an operator
     paused: bool = False  # stopped on request
+    is_let_go: bool = False  # paused because its drive has failed
 
     @property
     def name(self) -> str:
@@ -328,6 +329,12 @@ class Supervisor:
         if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
             await flag_disks(self._config, self._config.timings.reconnect_s)  # no pid file is left to show the crash
 
+    async def let_go(self, child: Child) -> None:
+        """End a child whose drive has failed, and keep it down until it is `wanted`."""
+        if child.name not in self.given_up and not child.stopping.is_set():
+            child.paused, child.is_let_go, child.wanted = True, True, trio.Event()
+            await self._end(child)
+
     async def _supervise(self, child: Child) -> None:
         try:
             async with child.log.written_to(partial(self.log_file, child.name), Warnings(child.name).show):
@@ -343,12 +350,13 @@ class Supervisor:
             self._mark(child, suffix, there=False)
         while not child.stopping.is_set():
             if child.paused and child.forked is None:
-                self._mark(child, STOPPED_SUFFIX, there=True)
-                child.failure = f"{child.name} is stopped, as requested"
+                self._mark(child, STOPPED_SUFFIX, there=not child.is_let_go)
+                why = "because its drive has failed" if child.is_let_go else "as requested"
+                child.failure = f"{child.name} is stopped, {why}"
                 self._report(child.failure)
                 await child.wanted.wait()
                 self._mark(child, STOPPED_SUFFIX, there=False)
-                child.paused = False
+                child.paused = child.is_let_go = False
                 backoff = timings.restart_backoff_min_s
                 continue
             lacked_data = await self._has_data(child.node) is False  # a mount may come between the refusal and the exit

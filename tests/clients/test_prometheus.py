@@ -300,6 +300,7 @@ CAUSES = {
     "TrilithDegraded": {'trilith_findings{subject="replication",severity="degraded"}': "1"},
     "TrilithStatusUnknown": {'trilith_subject_known{subject="replicas"}': "0"},
     "TrilithApiDown": {'trilith_api_up{process="api-1"}': "0"},
+    "TrilithDriveOrHostFailed": {'trilith_failed{subject="folders",cause="chunk-1"}': "1"},
     "TrilithServiceDown": {'trilith_service_up{service="steward-1",role="steward"}': "0"},
     "TrilithChunksLost": {"trilith_lost_chunks": "2"},
     "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},

@@ -33,10 +33,10 @@ def refusal(*folders, enter=()):
 class Server(Running):
     """A server that has reported its start. Only a `new` one gets the root key by variables."""
 
-    def __init__(self, *folders, enter=(), new=False):
+    def __init__(self, *folders, enter=(), new=False, root=ROOT):
         addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
         self.url = f"http://{addresses[0]}"
-        self.http, self._operator = (Http(Access(f"http://{one}", *ROOT)) for one in addresses)
+        self.http, self._operator = (Http(Access(f"http://{one}", *root)) for one in addresses)
         variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
         listen = "--address", addresses[0], "--console-address", addresses[1]
         self._place = {"enter": enter, "env": {"TRILITH_DIR": str(folders[0])}}

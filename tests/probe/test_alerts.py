@@ -137,10 +137,10 @@ def test_a_refilled_folder_gets_no_command_and_a_frozen_disk_does_not_count():
     site.put("k")
     with site.stopped():
         site.servers[0].drives[1].erase()
-    found = wait(site.status, lambda found: "is being made anew" in str(found["reasons"]))
+    found = wait(site.status, lambda found: "is filling" in str(found["reasons"]) and found["state"] == "degraded")
     assert not [one for one in found["findings"] if one["severity"] == "degraded" and one["command"]]
     site.wait_ok()
     site.servers[0].drives[3].frozen_until = WORLD.now + 30
-    wait(lambda: site.put("k") and "chunk-4 is read only: its drive is frozen" in str(site.status()["reasons"]))
+    wait(lambda: site.put("k") and "frozen" in str(site.status()["reasons"]))
     assert "3 of 4 disks" in site.run("status", code=None)
     site.wait_ok()

@@ -114,11 +114,8 @@ def test_the_survivor_of_two_folders_has_everything(folder, lost):
     for node in folders[lost].glob("*-[0-9]"):  # the settings stay
         shutil.rmtree(node)
     if lost == 0:
-        assert f"recover {folders[1]}`" in refusal(*folders)
-        trilith("recover", folders[1], "--yes", "--port", "0", "--admin-port", "0", code=8)
-        steps = (["disk", "add", folders[0]], ["disk", "remove", "chunk-1", "--yes"], ["resume", "--yes"], ["down"])
-        for words in steps:
-            trilith(*words, "--dir", folders[1])
+        assert f"recover {folders[1]} --new-drive {folders[0]}`" in refusal(*folders)
+        trilith("recover", folders[1], "--new-drive", folders[0], "--yes")
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS, user)
         server.wait_ok()
@@ -134,11 +131,10 @@ def test_after_the_recovery_from_two_lost_folders_any_one_may_fail_again(folder)
     user = filled(*folders)
     empty(folders[0]), empty(folders[1])
     advice = re.search(r"trilith (recover [^`]*)", refusal(*folders))[1].split()
-    trilith(*advice, "--yes", "--port", "0", "--admin-port", "0", code=8)
-    for words in (*(["disk", "add", one] for one in folders[:2]), ["down"]):
-        trilith(*words, "--dir", folders[2])
+    trilith(*advice, "--yes")
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS, user)
+        server.wait_ok()
     assert sorted(len([*one.glob("meta-?")]) for one in folders) == [0, 1, 1, 1]
 
 

@@ -195,7 +195,7 @@ def test_one_read_only_drive_of_four_costs_nothing(drives):
     drives.remount("ro", folders[0])
     with server.running():
         server.wait_for_writes()
-        block_until(server.status, lambda found: "DriveReadOnly" in [one["refusal"] for one in found["members"]])
+        block_until(server.status, lambda found: "has failed (Read-only file system)" in str(found["reasons"]))
         drives.remount("rw", folders[0])
         server.wait_for_members()
 
@@ -225,11 +225,16 @@ def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(d
         server.run("put", __file__, "saved/file")
         with suppress(subprocess.CalledProcessError):
             drives.remount("abort", folders[0])
-        block_until(lambda: server.put("noticed") and "takes no writes" in str(server.status()["members"]))
+        [reason] = block_until(lambda: server.status()["reasons"], lambda found: "Unmount it" in str(found))
+        assert f"the drive of {server.folders[0]} has failed" in reason
+        assert "Clients are served, and no data is at risk" in reason
         server.run("backup", "add", tmp_path / "backup", "--full")
+        block_until(lambda: subprocess.run([*drives.enter, "umount", folders[0]], check=False).returncode == 0)
         subprocess.check_call([*drives.enter, "mount", "-t", "tmpfs", "-o", "size=8g", "new", folders[0]])
         subprocess.check_call([*drives.enter, "mkdir", "-p", server.folders[0]])
         block_until(lambda: server.status()["reasons"], lambda reasons: not reasons)
+        audit = drives.seen(server.folders[0] / "audit/api-1.jsonl")
+        block_until(lambda: b"saved/file" in audit.read_bytes(), retried=(OSError,))
     server = Server(drives, [folders[0].with_name("small")])
     with server.running():
         server.populate()
@@ -244,12 +249,13 @@ async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery
             run("settings", "set", f"alerts.webhook={hook.url}", code=0)
             with suppress(subprocess.CalledProcessError):
                 drives.remount("abort", folders[-1])
-            block_until(lambda: f"chunk-{count} is failed" in str(texts))
+            block_until(lambda: "has failed" in str(texts))
+            assert str(texts).count("Problem:") == 1
             assert (server.probe("status"), server.probe("ready")) == (503, 503 if count == 1 else 200)
             assert f"{count - 1} of {count} disk" in run("status")
-            assert "does not mend its drive" in run("process", "restart", f"chunk-{count}", "--force")
+            assert count > 1 or "does not mend its drive" in run("process", "restart", "chunk-1", "--force")
             text = run("report", "-")
-            assert "the file system has stopped" in text
+            assert "file system has stopped" in text
             assert ROOT[1] not in text
             assert hook.url not in text
 

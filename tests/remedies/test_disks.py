@@ -55,13 +55,13 @@ def test_the_only_daemon_hangs(site):
     site.follow()
 
 
-@mends("disks", "Mount the drive again", "disk replace")
+@mends("disks", "is gone", "disk replace")
 def test_a_drive_is_changed(site):
     start(site)[2].erase()
     site.follow()
 
 
-@mends("disks", "is failed", "process stop")
+@mends("disks", "has failed", "process stop")
 def test_a_drive_fails_and_is_changed(site):
     drive = start(site)[2]
     drive.failing_syncs = 1000
@@ -69,10 +69,10 @@ def test_a_drive_fails_and_is_changed(site):
     site.follow()
     drive.failing_syncs = 0
     drive.erase()
-    site.follow(finding=site.problem("is down", "disk replace"))
+    site.follow(finding=site.problem("is gone", "disk replace"))
 
 
-@mends("disks", "is failed", "process stop")
+@mends("disks", "has failed", "process stop")
 def test_two_drives_fail_and_are_repaired(site):
     drives = start(site)
     drives[1].failing_syncs = drives[2].failing_syncs = 1000
@@ -88,7 +88,9 @@ def test_two_drives_fail_and_are_repaired(site):
 def test_a_drive_of_a_server_fails_and_is_repaired():
     (site := Site()).start(drives=4)
     (drive := site.servers[0].drives[3]).failing_syncs = 10**9
-    found = wait(lambda: site.put(time.time(), MIB) and [one for one in site.status()["reasons"] if "is failed" in one])
+    found = wait(
+        lambda: site.put(time.time(), MIB) and [one for one in site.status()["reasons"] if "has failed" in one]
+    )
     assert "Stop Trilith on its host, unmount the drive" in found[0]  # the server has a file open in each folder
     with site.stopped():
         drive.failing_syncs = 0
@@ -98,7 +100,7 @@ def test_a_drive_of_a_server_fails_and_is_repaired():
 @mends("disks", "is new disk", "disk replace")
 def test_a_daemon_has_a_disk_that_is_not_in_use(site):
     start(site)[2].erase()
-    site.problem("is down", "disk replace")
+    site.problem("is gone", "disk replace")
     words = "-m", "chunkd", "--config", site.folder / "cluster.toml", "--node", "chunk-3", "--prepare"
     assert subprocess.Popen([sys.executable, *words], host=site.servers[0].host).wait() == 0
     site.follow()
@@ -268,7 +270,7 @@ def test_a_replica_is_corrupt(site):
 @mends("replicas", "too few", "disk add")
 def test_there_are_fewer_disks_than_copies(site):
     start(site)[2].erase()
-    site.problem("is down", "disk replace")
+    site.problem("is gone", "disk replace")
     site.run("disk", "remove", "chunk-3", "--yes")
     site.follow(NEW_FOLDER=new_folder(site))
 
@@ -276,7 +278,7 @@ def test_there_are_fewer_disks_than_copies(site):
 @mends("replicas", "has not counted them yet", "check --repair")
 def test_a_replaced_disk_is_empty(site):
     start(site)[2].erase()
-    without_steward(site, lambda: site.follow(finding=site.problem("is down", "disk replace")))
+    without_steward(site, lambda: site.follow(finding=site.problem("is gone", "disk replace")))
 
 
 @mends("repair", "the repair does not advance", "process restart")
@@ -285,7 +287,7 @@ def test_the_repair_hangs(site):
     drives = start(site)
     site.fail_in("steward-1", Repair, "_make")
     drives[2].erase()
-    site.follow(finding=site.problem("is down", "disk replace"))
+    site.follow(finding=site.problem("is gone", "disk replace"))
     site.follow()
 
 
@@ -306,7 +308,7 @@ def lose_fragments(site):
     site.put("k", 3 * MIB, "coded")
     time.sleep(2)
     drives[2].erase()
-    site.problem("is down", "disk replace")
+    site.problem("is gone", "disk replace")
     site.run("disk", "remove", "chunk-3", "--yes")
 
 
@@ -420,7 +422,8 @@ def test_the_drive_of_the_mirror_is_missing_at_a_start(site):
     disk = drives[int(site.status()["members"][0]["mirror"]["disk"][-1]) - 1].folder / "disk"
     with site.stopped():
         away = disk.rename(disk.with_name("away"))
-    assert "down" in site.follow()
+    cause = wait(lambda: site.problem("is gone", "disk replace"), lambda one: "no space is freed" in str(one))
+    assert "down" in site.follow(finding=cause | {"command": "trilith disk list"})  # a detail has no command
     away.rename(disk)
     wait(lambda: "no space is freed" not in str(site.status()["findings"]))
     drives[0].free_bytes = TOTAL_BYTES // 2

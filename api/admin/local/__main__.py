@@ -7,7 +7,8 @@ import msgspec
 
 from api.admin.local.replace_disk import replace_disk
 from api.admin.local.replace_member import prepare_member, replace_member
-from api.workers.tasks import PrepareMember, Task
+from api.admin.local.reshape import reshape
+from api.workers.tasks import PrepareMember, Reshape, Task
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
 from cluster.local.supervisor import wait_until_stored
@@ -18,6 +19,8 @@ def main(folder: Path, task: Task) -> None:
         config = load(folder / FILE_NAME)
         if isinstance(task, PrepareMember):
             prepare_member(config, task.name, task.incarnation)
+        elif isinstance(task, Reshape):
+            reshape(config, [*map(Path, task.new)])
         elif isinstance(config.role(task.name), MemberConfig):
             replace_member(config, task.name)
         else:

@@ -69,7 +69,7 @@ def add_folder(config: Config, new: NewDisk, observer: Observer, *, plan: bool, 
     cluster."""
     if new.directory is not None:
         prepare_folder(Path(config.home), Path(config.home, new.directory), plan=plan)
-        if not _adopt_old(config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer):
+        if not adopt_old(config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer):
             return
     add_daemon(config, new, observer, plan=plan)
 
@@ -166,7 +166,7 @@ def change_disk(config: Config, name: str, request: DiskRequest, observer: Obser
 def _forget(config: Config, node: ChunkdConfig, observer: Observer) -> None:
     """End the node's process, and remove its section."""
     is_here = node in local_nodes_only(config).chunkd
-    if is_here and read_pid(pid_file(config, node)) is not None:
+    if is_here:  # a supervisor also forgets a node that does not run
         if ask_to_end(Path(config.base, RUN_NAME), node.name):
             wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
         if (pid := read_pid(pid_file(config, node))) is not None:
@@ -178,7 +178,7 @@ def _forget(config: Config, node: ChunkdConfig, observer: Observer) -> None:
         observer.note(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")
 
 
-def _adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool) -> bool:
+def adopt_old(config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool) -> bool:
     """Adopt the folder if it is a disk of the cluster from which this one was restored. Returns False if the adoption
     was only planned. Raises Refused (NewerState) if the disk has changes that the restored cluster lacks."""
     restored = find_restored(Path(config.base))

@@ -4,6 +4,8 @@ import secrets
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from api.admin.action import UNOBSERVED, Admin, Observer
 from api.admin.hosts.places import publish_addresses, read_members
 from api.admin.hosts.removal_plan import RemovalPlan
@@ -42,16 +44,23 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
     return name
 
 
-def add_member(config: Config, name: str, address: str, observer: Observer = UNOBSERVED) -> None:
-    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. Raises
-    Refused if the cluster cannot take this member (LevelTooLow, SlotTaken, TooManyMembers), and Unavailable without a
-    leader."""
+def add_member(
+    config: Config, name: str, address: str, observer: Observer = UNOBSERVED, *, folder: Path | None = None
+) -> None:
+    """Add the member `meta-SLOT` on this host, or resume its addition, and promote the members that are due. The member
+    goes into `folder`, by default that of the cluster. Raises Refused if the cluster cannot take this member
+    (LevelTooLow, SlotTaken, TooManyMembers), and Unavailable without a leader."""
     slot = added_slot(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
     if (host := host_of(new_address(config, address))) and not is_this_host(host):
         raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
     node = added_member(slot, address)
+    if folder is not None:
+        node = msgspec.structs.replace(node, directory=str(folder / name))
+        members = (*(one for one in config.member if one.name != name), node)
+        founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
+        config = msgspec.structs.replace(config, member=members, founders=founders)
 
     async def act(operator: Operator) -> None:
         await operator.client.require_level(RESIZE_LEVEL, "Adding a member")

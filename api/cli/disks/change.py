@@ -1,5 +1,7 @@
 """`trilith disk set`, `drain` and `remove`: change a disk while the cluster runs, on a host or from another machine."""
 
+import os
+from pathlib import Path
 from urllib.parse import quote
 
 import click
@@ -82,7 +84,7 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: 
     _send(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
-@click.command(short_help="Remove a disk that is drained or lost.")
+@click.command(short_help="Remove a disk that is drained or lost, or a folder of a server.")
 @click.argument("name", type=TEXT)
 @click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
 @plan_option
@@ -95,8 +97,19 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCl
     """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 
     On the disk's host, its process ends, and its section leaves cluster.toml. Its folder stays.
+
+    NAME may also be a folder of `trilith server`, such as /mnt/d4 or ./d4. The server then moves the data and the
+    metadata to its other folders, fits its buckets to their number, and lets go of the folder.
     """
     printer.warning_prefix = "at risk"
+    if "/" in name:
+        from api.admin.local.reshape import take_out  # slow to import
+
+        if find_remote_operator(*cluster):
+            raise click.UsageError("a folder can be taken out only by a command on its server")
+        printer.is_confirmed = yes
+        take_out(config_of(cluster.directory), Path(os.path.realpath(name)), printer, DiskRemoval(lose_chunks, plan))
+        return
     _send(cluster, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
 
 

@@ -128,7 +128,8 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     findings = _findings(facts)
     stopped = {process["name"] for process in local if process["state"] == "stopped"}
     sections = {
-        "problems:": [line for one in findings if one.is_problem for line in _finding(one)],
+        "problems:": [line for one in findings if one.is_problem and not one.progress for line in _finding(one)],
+        "in progress:": [line for one in findings if one.progress for line in _finding(one)],
         "advice:": [line for one in findings if one.severity == "advice" for line in _finding(one)],
         "repair:": [*_repair(facts.repair)] if facts.repair else [],
         "backlogs:": [_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
@@ -164,6 +165,7 @@ def _findings(facts: StatusFacts) -> list[Finding]:
 
 def _finding(finding: Finding) -> Iterator[str]:
     yield finding.text
+    yield from (f"  - {detail}" for detail in finding.details)
     if finding.is_problem and (start := finding.since or finding.seen):
         local_time = f"{datetime.fromisoformat(start).astimezone():%Y-%m-%d %H:%M:%S %Z}"
         yield f"  since  {local_time}{'' if finding.since else ' or earlier'}"

@@ -11,10 +11,12 @@ from typing import Any
 
 import click
 
+from api.admin.local.new_drives import complete_server, require_new_drives
 from api.cli.local.host_options import absolute_folders, member_folders
 from api.cli.local.up import start_and_report
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, print_json, say, table
+from api.cli.printer import Printer
 from api.client.endpoint import directory_of
 from api.client.progress import shown
 from api.host.spec import HostSpec
@@ -64,6 +66,14 @@ _PORT = click.IntRange(0, 65535)
     callback=member_folders,
     help="A folder for metadata members, which may have old ones; once for each drive.",
 )
+@click.option(
+    "--new-drive",
+    "new_drives",
+    multiple=True,
+    metavar="FOLDER",
+    callback=absolute_folders,
+    help="An empty folder in place of a server's lost one. The command then does all steps, and stops the cluster.",
+)
 @click.option("--backup", metavar="DEST", help="A backup file or a full backup, for what this host lacks.")
 @click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
 @click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
@@ -94,9 +104,12 @@ def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
             confirm("nothing was changed; --yes goes on without this question")
 
     options, folder, code = RecoveryOptions(**given), directory_of(directory), 0
+    require_new_drives(folder, options.new_drives)
     with recovered(folder, options, Review(partial(print_findings, as_json=as_json), ask)) as plan:
         if not options.plan:
             with redirect_stdout(sys.stderr if as_json else sys.stdout):
+                if options.new_drives:
+                    sys.exit(complete_server(folder.resolve(), plan, options.new_drives, Printer(as_json=False)))
                 code = _start(folder.resolve(), plan, options)
     sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
 

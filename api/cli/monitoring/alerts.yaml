@@ -10,12 +10,21 @@ groups:
           summary: The cluster serves no writes. Start the members or chunk daemons that `trilith status` names.
           runbook_url: docs/runbook.md#the-quorum-is-lost
       - alert: TrilithDegraded
-        expr: max without (instance, severity) (trilith_findings{severity="degraded"}) > 0
+        expr: >-
+          max without (instance, severity) (trilith_findings{severity="degraded"}) > 0
+          unless on (job, subject) trilith_failed{subject=~"folders|hosts"}
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "The status has a problem with {{ $labels.subject }}. `trilith status` says what, where, and which command mends it."
           runbook_url: docs/status.md#findings
+      - alert: TrilithDriveOrHostFailed
+        expr: max without (instance) (trilith_failed{subject=~"folders|hosts"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The drive or the host of {{ $labels.cause }} has failed. `trilith status` says whether clients are served, and what to do."
+          runbook_url: docs/status.md#one-cause-one-finding
       - alert: TrilithStatusUnknown
         expr: min without (subject) (max without (instance) (trilith_subject_known)) == 0
         for: 5m
@@ -24,14 +33,16 @@ groups:
           summary: Parts of the status cannot be read, so their alerts cannot fire. `trilith status` names the parts and the cause.
           runbook_url: docs/status.md#unknown
       - alert: TrilithApiDown
-        expr: up{job=~"trilith.*"} == 0 or trilith_api_up == 0
+        expr: (up{job=~"trilith.*"} == 0 or trilith_api_up == 0) unless on (job) trilith_failed{subject="hosts"}
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. Run `trilith status` on its host, which says why and how to start it.
           runbook_url: docs/troubleshooting.md#common-problems
       - alert: TrilithServiceDown
-        expr: max without (instance) (trilith_service_up) == 0
+        expr: >-
+          max without (instance) (trilith_service_up) == 0
+          unless on (job) trilith_failed{subject=~"folders|hosts"}
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -45,14 +56,18 @@ groups:
           summary: "{{ $value }} chunks have no replica. Mount the disks that had them, or list the affected objects with `trilith check`."
           runbook_url: docs/runbook.md#chunks-are-lost
       - alert: TrilithMemberDown
-        expr: max without (instance) (trilith_member_up) == 0
+        expr: >-
+          max without (instance) (trilith_member_up) == 0
+          unless on (job) trilith_failed{subject=~"folders|hosts"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The metadata member {{ $labels.member }} is down. Start it, or replace it with `trilith member replace`.
           runbook_url: docs/runbook.md#a-member-is-corrupt-or-its-disk-is-lost
       - alert: TrilithMemberUnhealthy
-        expr: min without (instance) (trilith_member_healthy) == 0 and max without (instance) (trilith_member_up) == 1
+        expr: >-
+          min without (instance) (trilith_member_healthy) == 0 and max without (instance) (trilith_member_up) == 1
+          unless on (job) trilith_failed{subject=~"folders|hosts"}
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -192,7 +207,9 @@ groups:
           summary: The quota of {{ $labels.kind }} {{ $labels.name }} is nearly full. Raise it, or delete objects.
           runbook_url: docs/quotas.md#when-a-quota-is-reached
       - alert: TrilithDiskDown
-        expr: max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
+        expr: >-
+          max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
+          unless on (job) trilith_failed{subject=~"folders|hosts"}
         for: 5m
         labels: {severity: warning}
         annotations:

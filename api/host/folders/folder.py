@@ -55,6 +55,7 @@ class FolderScan:
     is_empty: bool = True
     replacing: frozenset[str] = frozenset()
     """The members whose replacement is not finished."""
+    has_foreign_files: bool = False
 
     @property
     def config(self) -> Config | None:
@@ -82,8 +83,9 @@ class Access:
     def hangs(self) -> bool:
         return self._thread.is_alive()
 
-    def start(self, work: Callable[[], None]) -> "Access":
-        """Start `work` in the thread, unless an earlier access still hangs."""
+    def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "Access":
+        """Start `work` in the thread, unless an earlier access still hangs. With `keeps_error`, its success says
+        nothing about the drive."""
 
         def run() -> None:
             try:
@@ -91,7 +93,7 @@ class Access:
             except Exception as error:  # noqa: BLE001 - reported by the thread that waits
                 self.error = error
             else:
-                self.error = None
+                self.error = self.error if keeps_error else None
 
         if not self.hangs:
             use_one_heap()  # the roles are forks of this process, and would inherit a heap for each thread
@@ -122,6 +124,9 @@ class Folder:
         self.has_changed = True
         """Whether the last `look` has found a reason to `read`."""
         self.rotates: bool | None = None
+        self.is_let_go = False
+        """Whether the host leaves the folder without its lock, so that the drive can be unmounted."""
+        self._version: object = None
 
     @property
     def scan(self) -> FolderScan:
@@ -135,6 +140,14 @@ class Folder:
     @property
     def is_missing(self) -> bool:
         return isinstance(self.reading.error, FileNotFoundError)
+
+    @property
+    def failure(self) -> str:
+        """The error of a drive that is dead, has stopped or is read-only; otherwise empty."""
+        for error in () if self.hangs else (self.reading.error, self.writing.error):
+            if isinstance(error, OSError) and error.errno in (errno.EIO, errno.EROFS, errno.ENOTCONN, errno.ENXIO):
+                return error.strerror or str(error)
+        return ""
 
     @property
     def problem(self) -> str:
@@ -164,9 +177,12 @@ class Folder:
         """Lock the folder if it has a lock file, and scan it. Raises Refused (AlreadyRunning, CannotLock) if another
         process has the lock, or if the file system has no locks."""
         try:
+            version, self._version = self._version, self._own_version()
+            if self.is_let_go and version == self._version:
+                return
             if self._lock is not None and not is_named(self.path / RUN_NAME / LOCK_FILE, self._lock):
                 self.release()
-            if self._lock is None:
+            if self._lock is None and not self.is_let_go:
                 with suppress(FileNotFoundError):
                     self._lock = take_lock(self.path / RUN_NAME, creates=False)
                     if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server did not stop cleanly
@@ -176,6 +192,7 @@ class Folder:
                 self._watched.watch([self.path, *(self.path / name for name in inner)])
             scan = _scan_folder(self.path)
         except OSError:
+            self._version = None
             self.release()  # the drive must be free to be unmounted
             raise
         if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
@@ -187,7 +204,18 @@ class Folder:
 
     def look(self) -> None:
         """Set `has_changed`, without any access to the drive."""
-        self.has_changed = self._watched.have_changed()
+        self.has_changed = self._own_version() != self._version if self._lock is None else self._watched.have_changed()
+
+    def _own_version(self) -> object:
+        facts = _standing_for(self.path).stat()
+        return facts.st_dev, facts.st_ino, facts.st_mtime_ns
+
+    def let_go(self) -> None:
+        """Close all files of the folder, until the next `claim` that succeeds."""
+        with suppress(OSError):
+            self.withdraw()
+        self.is_let_go = True
+        self.release()
 
     def probe(self) -> None:
         """Check that the drive takes writes, without a write. This waits while the drive is frozen. A drive that does
@@ -206,6 +234,8 @@ class Folder:
         """Lock the folder, and check that it takes writes. Raises Refused (AlreadyRunning, CannotLock) if the lock
         cannot be taken."""
         self.probe()
+        if self.is_let_go:
+            self.is_let_go, self._version = False, None
         if self._lock is None:
             if self.path.name == INNER_NAME:
                 self.path.mkdir(exist_ok=True)
@@ -308,7 +338,10 @@ def _scan_folder(folder: Path) -> FolderScan:
     mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
     _require_same(folder, identity)  # after an unmount, the bare mount point must not count as the nodes' place
-    return FolderScan(identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing)
+    is_foreign = not all(_ON_EMPTY_DRIVES.fullmatch(name) or _NODE.fullmatch(name) for name in names)
+    return FolderScan(
+        identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing, is_foreign
+    )
 
 
 def _standing_for(folder: Path) -> Path:

@@ -34,18 +34,29 @@ from api.host.folders.own_files import (
     put_file,
     read_files,
 )
-from api.host.folders.places import Contents, Placement, Server, place
+from api.host.folders.places import Contents, Placement, Server, is_new_drive, place
 from api.host.folders.work import set_keys, set_link, work_folder
 from cluster.config import FILE_NAME, MISSING, Config, load
-from cluster.disk import is_read_only
+from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
+from cluster.host_files import LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.sections import Document, edit_config
+from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
 from cluster.local.supervisor import announced
 from cluster.local.takeover import outer_folder
-from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, path_key
+from cluster.work_folder import (
+    DRIVES_FILE,
+    HOME_LINK,
+    RUN_NAME,
+    FolderFinding,
+    ServerFolder,
+    is_work_folder,
+    path_key,
+    server_folders,
+)
 
 HANG_S = 5.0
 """If an access to a folder takes longer, the host continues without that folder until it responds (chosen)."""
@@ -56,8 +67,6 @@ PATIENCE_S = 60.0
 _FORK = "a copy of this server that has run on its own"
 
 _SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")  # `cluster.local.create.socket_folder`
-
-type Finding = tuple[str, str, tuple[str, ...]]
 
 
 class FolderSet(ExitStack):
@@ -80,6 +89,56 @@ class FolderSet(ExitStack):
     def own(self) -> list[Folder]:
         """The folders that have data of this host, or are to get some."""
         return [one for one in self.folders if str(one.path) in self._placement.own and one.scan.identity]
+
+    @property
+    def layout(self) -> ServerLayout:
+        return decode_layout(self._copy.files.get(LAYOUT_FILE, b""))
+
+    @property
+    def drives(self) -> int:
+        """The number of folders in which the server has a disk, also if they are missing."""
+        places = self._placement.places
+        return len({places[node.name].folder for node in self.config.chunkd if node.name in places})
+
+    @property
+    def new(self) -> list[Folder]:
+        """The given folders that the server has yet to take: empty drives, and those with an unused disk of its own."""
+        mounts, retired = {one.path: one.scan.mount for one in self.folders}, self.layout.retired
+        return [
+            one
+            for one in self.folders
+            if str(one.path) in self._placement.spare
+            and not one.problem
+            and (one.scan.is_empty or str(one.path) not in retired)
+            and (
+                one.scan.cluster_id == self.config.cluster_id
+                or (
+                    not (one.scan.cluster_id or one.scan.has_foreign_files)
+                    and is_new_drive(one.path, mounts, [other.path for other in self.own])
+                )
+            )
+        ]
+
+    @property
+    def needs_reshape(self) -> bool:
+        """Whether the server has to gain or lose a drive, or has fewer members than a new one of its size."""
+        layout, config = self.layout, self.config
+        if not layout.drives or not self.is_server or not is_work_folder(self.base):
+            return False
+        lacks_members = len(config.member) < MEMBERS <= self.drives and not is_open_to_hosts(config)
+        return layout.is_changing or bool(self.new) or self.drives > layout.drives or lacks_members
+
+    @property
+    def _nodes(self) -> dict[str, tuple[str, ...]]:
+        """The members and disks of each folder, the disks first."""
+        nodes: dict[str, tuple[str, ...]] = {}
+        for name, one in sorted(self._placement.places.items()):
+            nodes[one.folder] = (*nodes.get(one.folder, ()), name)
+        return nodes
+
+    def _is_retired(self, one: Folder) -> bool:
+        path = str(one.path)
+        return path in self.layout.retired and path not in self._nodes and one not in self.new
 
     def folder_of(self, node: str) -> Folder | None:
         """The given folder of a member or a disk."""
@@ -117,7 +176,7 @@ class FolderSet(ExitStack):
             with suppress(OSError):
                 if self.keeps_copies:
                     one.store(self._copy, keeps_copy=True, spared=self._spared(one))
-                one.check_sockets(self._config if not self.is_server else self._relocated())
+                one.check_sockets(self.config if not self.is_server else self._relocated())
                 return not one.mend_modes()
         return False
 
@@ -159,7 +218,7 @@ class FolderSet(ExitStack):
                 self._take_changes(one, is_start=False)
         self._fill_work_folder()
         self._place()
-        if self.is_server and self._relocated() != self._config:
+        if self.is_server and self._relocated() != self.config:
             with suppress(Unavailable):  # a command is editing the file; the next refresh tries again
                 edit_config(str(self.base), self._relocate)
                 self._take_base()
@@ -167,46 +226,91 @@ class FolderSet(ExitStack):
             self._copy = forks.successor(self._copy)
         self._write(self._store)
         self._settle(busy)
+        for one in self.folders:
+            if self._is_retired(one) and not one.is_let_go:
+                self.let_go(one)
         self._link()
         problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
         return "" if any(not one.problem for one in self.own) else "; ".join(problems)
 
-    def findings(self) -> list[Finding]:
+    def findings(self) -> list[FolderFinding]:
         """The problems of the folders, for the status. Does not block."""
-        found: list[Finding] = []
-        for one in self.folders:
-            disks = [node.name for node in self._config.chunkd if self.folder_of(node.name) is one]
-            if one.problem:
-                found.append(self.problem_of(one))
-            elif one.scan.cluster_id not in ("", self._config.cluster_id):
-                found.append(("degraded", f"the folder {one.path} belongs to another cluster, and is not used", ()))
-            elif self._is_fork(one):
-                found.append(fork_finding(one))
-            elif one not in self.own and disks:
-                text = (
-                    f"the folder {one.path} is empty, and looks like a mount point without its drive. Mount the drive"
-                )
-                found.append(("degraded", f"{text}, or use the folder as it is", ("disk", "replace", disks[0])))
-            elif one in self._mistaken:
-                text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
-                found.append(("degraded", text, ()))
-        absent = [node.name for node in self._config.chunkd if node.directory.startswith(f"{MISSING}/")]
-        absent = [name for name in absent if not ((folder := self.folder_of(name)) and self._is_fork(folder))]
-        if absent and not any(one.reading.hangs for one in self.folders):
-            found.append(("degraded", f"none of the given folders has {', '.join(absent)}", ()))
-        return [*found, *(("advice", text, ()) for text in self._notes)]
+        found = [*filter(None, map(self._finding_of, self.folders))]
+        explained = {name for one in found for name in one.nodes}.union(self.layout.leaving)
+        nodes: list[Server] = [*self.config.chunkd, *self.config.member]
+        absent = {node.name for node in nodes if node.directory.startswith(f"{MISSING}/")} - explained
+        for path, names in () if any(one.reading.hangs for one in self.folders) else self._nodes.items():
+            if absent.issuperset(names):
+                text = f"none of the given folders has the content of {path}"
+                remedy = "Give that folder again, or an empty one in its place. Only to do without it, run the command"
+                found.append(FolderFinding("degraded", text, ("disk", "remove", path), names, remedy, path))
+        return [*found, *(FolderFinding("advice", text) for text in self._notes)]
 
-    def problem_of(self, folder: Folder) -> Finding:
-        """The finding about a folder that does not work."""
-        advice = ". Mount its drive again, or an empty one there" * (folder.is_missing and len(self.folders) > 1)
-        return "degraded", f"the folder {folder.path} {folder.problem}{advice}", ()
+    def _finding_of(self, one: Folder) -> FolderFinding | None:
+        nodes, name = self._nodes.get(str(one.path), ()), outer_folder(one.path)
+
+        def cause(text: str, remedy: str, *words: str) -> FolderFinding:
+            return FolderFinding("degraded", text, words, nodes, remedy, str(name))
+
+        if self._is_retired(one):
+            return FolderFinding("advice", f"the folder {name} was taken out; remove it from the command line")
+        if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.own):
+            return None
+        if one.failure:
+            return cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_failure(one))
+        if one.is_missing:
+            remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
+            return cause(f"the folder {name} is missing", remedy if nodes else "Create it on its drive")
+        if one.hangs:
+            return cause(f"the folder {name} {one.problem}", "Thaw the drive, or else check it with `dmesg`")
+        if one.problem:
+            return FolderFinding("degraded", f"the folder {name} {one.problem}")
+        if one.scan.cluster_id not in ("", self.config.cluster_id):
+            return FolderFinding("degraded", f"the folder {name} belongs to another cluster, and is not used")
+        if self._is_fork(one):
+            text = f"the folder {name} has another history than the other folders, and is not used"
+            remedy = f"If it is from {_FORK}, move its content away, and it is filled anew"
+            return cause(text, f"{remedy}. If the others were set back, keep it: it has the later changes")
+        disks = [node.name for node in self.config.chunkd if node.name in nodes]
+        if one not in self.own and one not in self.new and (disks or str(one.path) in self._placement.spare):
+            if one.scan.has_foreign_files and not disks:
+                return FolderFinding("degraded", f"the folder {name} is not empty, so it is not used")
+            text = f"the folder {name} is empty, and looks like a mount point without its drive"
+            if one.is_let_go:
+                return cause(text, "Mount an empty drive there")
+            words = ("disk", "replace", disks[0]) if disks else ("disk", "add", str(one.path))
+            return cause(text, "Mount a drive there. Only to use the folder as it is, run the command", *words)
+        if one in self._mistaken:
+            text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
+            return FolderFinding("degraded", text)
+        return None
+
+    def _remedy_for_failure(self, one: Folder) -> str:
+        if len(self.folders) == 1:
+            return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
+        if one.is_let_go or self._has_members_without([other for other in self.folders if other.failure]):
+            return "Unmount it, and mount an empty drive in its place"
+        return (
+            "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one, and the next start "
+            "names the recovery"
+        )
+
+    def _has_members_without(self, lost: Sequence[Folder]) -> bool:
+        members = self.config.member
+        return 2 * sum(self.folder_of(node.name) not in lost for node in members) > len(members)
+
+    def let_go(self, folder: Folder) -> None:
+        """Close the files of a folder whose nodes have ended."""
+        folder.writing.start(folder.let_go, keeps_error=True).wait(HANG_S)
 
     def recovery(self) -> str:
         """The command that makes a cluster from what is left in the folders. Does not block."""
         found = [one for one in self.folders if one.scan.disks] or self.folders
         disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
         members = [str(one.path) for one in found[:3]] if len(found) > 1 else []
-        return recover(str(found[0].path), disks, members)
+        new = [one for one in self.own if one not in found and not one.problem]
+        options = [word for one in new for word in ("--new-drive", str(one.path))]
+        return recover(str(found[0].path), disks, members, options)
 
     # ---- the start
 
@@ -265,7 +369,7 @@ class FolderSet(ExitStack):
     def _refuse_placement(self) -> None:
         if not self.is_server:
             return
-        config, first = self._config, dict[str, Path]()
+        config, first = self.config, dict[str, Path]()
         contents = {one.path: self._contents(one) for one in self.folders}
         for path, found in contents.items():
             for name in found.nodes:
@@ -274,6 +378,8 @@ class FolderSet(ExitStack):
                         "SameDisk", f"{first[name]} and {path} both have {name}; give only the one that was in use last"
                     )
         lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
+        if self.layout.is_changing and len(lost) < len(config.member):
+            lost = []  # the configuration may have members that do not vote yet, or that have left
         if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
             problems += "".join(f"; {one.path} has another history" for one in self.folders if self._is_fork(one))
@@ -282,8 +388,10 @@ class FolderSet(ExitStack):
                 f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, and give all "
                 f"folders. If they are lost, run {self.recovery()}",
             )
-        for spare in self._placement.spare:
-            raise Refused("ShapeFixed", f"{spare} is no disk of this host: start without it, and `trilith disk add` it")
+        for one in self.folders:
+            is_spare = str(one.path) in self._placement.spare and not one.scan.cluster_id
+            if is_spare and one.scan.has_foreign_files and not self._is_retired(one):
+                raise Refused("ShapeFixed", f"{one.path} is no disk of this host, and a new folder must be empty")
 
     def _mend_modes(self, one: Folder) -> None:
         try:
@@ -298,26 +406,24 @@ class FolderSet(ExitStack):
     # ---- the files
 
     @property
-    def _config(self) -> Config:
+    def config(self) -> Config:
         config = config_in(self._copy.files)
         assert config is not None, "only a valid configuration is taken"
         return config
 
     def _of_cluster(self) -> list[Folder]:
-        return [
-            one for one in self.folders if one.scan.cluster_id == self._config.cluster_id and not self._is_fork(one)
-        ]
+        return [one for one in self.folders if one.scan.cluster_id == self.config.cluster_id and not self._is_fork(one)]
 
     def _is_fork(self, one: Folder) -> bool:
         """Whether a folder has another history of this cluster. A folder whose copy is from the cluster before a
         recovery is no fork."""
         copy, config = one.scan.copy, one.scan.config
-        if copy is None or config is None or config.cluster_id != self._config.cluster_id:
+        if copy is None or config is None or config.cluster_id != self.config.cluster_id:
             return False
         return not forks.knows(self._copy, copy)
 
     def _contents(self, one: Folder) -> Contents:
-        return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self._config)
+        return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self.config)
 
     def _take_changes(self, one: Folder, *, is_start: bool) -> None:
         """Accept the files that somebody has changed in a folder, unless they are damaged or have also changed
@@ -385,7 +491,7 @@ class FolderSet(ExitStack):
         if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
             stored = [one for one in self.own if not one.problem and one not in busy]
             nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
-            members = {node.name for node in self._config.member} & self._placement.places.keys()
+            members = {node.name for node in self.config.member} & self._placement.places.keys()
             if 2 * len(members & nodes) > len(members):
                 self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
                 for access in [one.writing.start(partial(one.settle, self._copy)) for one in stored]:
@@ -409,7 +515,7 @@ class FolderSet(ExitStack):
 
     def _place(self) -> None:
         if self.is_server:
-            config = self._config
+            config = self.config
             nodes: list[Server] = [*config.chunkd, *config.member]
             found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
             # The folder of `trilith up --disk` may have only the configuration.
@@ -427,16 +533,20 @@ class FolderSet(ExitStack):
             )  # a copy of the folder would use the same sockets
 
     def _relocated(self) -> Config:
-        self._relocate(document := msgspec.to_builtins(self._config))
+        self._relocate(document := msgspec.to_builtins(self.config))
         return msgspec.convert(document, Config)
 
     def _link(self) -> None:
-        """Choose the folder for the logs, and let commands find the work folder."""
+        """Choose the folder for the logs, list the folders for the processes, and let commands find the work folder."""
         if is_work_folder(self.base):
             best = min(self.own, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None)
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
-            ours = [one for one in self.folders if one.scan.cluster_id in ("", self._config.cluster_id)]
+            working = {str(one.path) for one in self.own if not one.problem}
+            listed = [ServerFolder(path, nodes, path in working) for path, nodes in self._nodes.items()]
+            if listed != server_folders(self.base):
+                write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
+            ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
             paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
             set_keys(self.base, {*(one.scan.identity for one in ours), *map(path_key, paths)} - {""})
 
@@ -456,15 +566,6 @@ class FolderSet(ExitStack):
     def _release(self) -> None:
         self._write(Folder.withdraw)
         self._read(Folder.release, HANG_S)
-
-
-def fork_finding(folder: Folder) -> Finding:
-    """The finding about a folder that has another history."""
-    text = (
-        f"the folder {folder.path} has another history than the other folders, and is not used. If it is from {_FORK}, "
-        "move its content away, and it is filled anew. If the others were set back, keep it: it has the later changes"
-    )
-    return "degraded", text, ()
 
 
 def _changed(files: Files, changes: dict[str, bytes | None]) -> Files:

@@ -1,5 +1,8 @@
-"""Watches the folders of a running host, and fills a server's replaced drive with new nodes.
+"""Watches the folders of a running host. For a server, it lets go of a failed drive, fills a replaced one with new
+nodes, and starts the task that takes further drives.
 
+* A drive that takes no writes is let go if the others have a majority of the members. It is taken back if some chunks
+  cannot be read without it, because a file system that has stopped may still serve reads.
 * If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
   replaces it. That task has all checks of the operator's commands, so it never drops a last replica or the quorum.
 * A server that cannot serve without an operator exits. Under `trilith up`, the health checks fail instead.
@@ -8,6 +11,7 @@
 import math
 from collections import Counter
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,9 +19,10 @@ import trio
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
-from api.host.folders.folder_set import Finding, FolderSet, fork_finding
+from api.host.folders.folder import Folder
+from api.host.folders.folder_set import FolderSet
 from api.terminal import say
-from api.workers.tasks import ReplaceNode, run_task
+from api.workers.tasks import ReplaceNode, Reshape, run_task
 from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
@@ -25,7 +30,9 @@ from cluster.local.endpoints import FAILED_FILE
 from cluster.local.hints import program
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, Child, Supervisor
-from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, is_work_folder
+from cluster.local.takeover import outer_folder
+from cluster.text import plural
+from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
 
 SCAN_S = 10.0
 """The interval between two scans of the folders while all is well (chosen)."""
@@ -36,6 +43,9 @@ EXITS_MAX = 10
 """A process counts as lost after this many exits without becoming ready. With its backoff, that takes a minute."""
 
 RETRY = Backoff(2.0, 600.0)
+
+RESHAPE_RETRY = Backoff(2.0, 30.0)
+_RESHAPE = "the layout"  # a key beside the names of nodes
 
 REPLACED_S = 3600.0
 """A node is replaced at most twice within this time, because its drive may damage each successor (chosen)."""
@@ -48,15 +58,20 @@ class FolderMonitor:
         self._folders = folders
         self._supervisor = supervisor
         self._config = config
-        self._shown: list[Finding] | None = None
+        self._shown: list[FolderFinding] | None = None
         self._drives: dict[str, object] = {}
         self._retried: set[str] = set()
         self._examined: dict[str, object] = {}  # the process of each node that needed no replacement
-        self._replacing: dict[str, Finding] = {}
+        self._unreplaced: dict[str, FolderFinding] = {}  # the nodes whose replacement has failed
+        self._filled_until: dict[str, float] = {}
         self._failures = Counter[str]()
         self._due: dict[str, float] = {}
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
+        self._reshape_error = ""
+        self._is_sparing = False
+        self._to_close: list[Folder] = []  # the failed folders whose nodes have ended
+        self._needed: list[Folder] = []  # the failed folders, if chunks could not be read without them
 
     async def run(self) -> None:
         """Watch until the host must restart from a work folder. Raises Unavailable (CannotServe) if a server has lost
@@ -75,9 +90,12 @@ class FolderMonitor:
                 self._show(cause := self._fatal_cause())
                 if must_move or (cause and folders.is_server):
                     break
-                if not self._is_busy and (suspects := self._suspects()):
+                if not self._is_sparing and len(folders.folders) > 1 and any(one.failure for one in folders.folders):
+                    self._is_sparing = True
+                    nursery.start_soon(self._spare_failed)
+                if not self._is_busy and (self._suspects() or self._is_reshape_due):
                     self._is_busy = True
-                    nursery.start_soon(self._mend, suspects)
+                    nursery.start_soon(self._work)
                 with trio.move_on_after(self._pause_s):
                     await supervisor.changed.wait()
             nursery.cancel_scope.cancel()
@@ -92,11 +110,15 @@ class FolderMonitor:
     def _pause_s(self) -> float:
         if not self._folders.keeps_copies and not is_work_folder(self._folders.base):
             return math.inf
-        return TROUBLE_S if self._supervisor.failed or self._has_problems or self._suspects() else SCAN_S
+        has_work = self._has_problems or self._suspects() or any(one.progress for one in self._shown or ())
+        return TROUBLE_S if self._supervisor.failed or has_work else SCAN_S
 
     def _refresh(self) -> None:
         requests = [*(self._folders.base / RUN_NAME).glob(f"*{STORE_SUFFIX}")]
         try:
+            for one in self._to_close:
+                if one.failure and not one.is_let_go:
+                    self._folders.let_go(one)
             cause = self._folders.refresh()
         except (TrilithError, OSError) as error:
             cause = str(error)
@@ -132,6 +154,9 @@ class FolderMonitor:
                 self._supervisor.abandon_stuck()
                 if not child.was_ready:
                     child.failure = child.failure or f"{child.name} waits for {folder.path}"
+            elif child.is_let_go:
+                if child.is_replaceable:
+                    child.wanted.set()
             elif child.given_up is not None and child.name not in self._retried and folder in self._folders.own:
                 self._retried.add(child.name)
                 child.wanted.set()
@@ -142,39 +167,121 @@ class FolderMonitor:
         for kind in (ApiConfig,) if is_open_to_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig):
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
             lost = [child for child in children if _has_given_up(child) or child.failed_starts >= EXITS_MAX]
+            if kind is MemberConfig and self._folders.layout.is_changing and len(lost) < len(children):
+                continue  # these members may not vote yet, or have left
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
                 causes = "; ".join(f"{child.name}: {child.log.last_reason() or child.failure}" for child in lost)
                 advice = f". If the metadata is lost, run {self._folders.recovery()}" * (kind is MemberConfig)
                 return f"this server cannot serve. {causes}{advice}"
         return ""
 
+    def _findings(self) -> list[FolderFinding]:
+        folders = self._folders
+        found = [*folders.findings(), *self._unreplaced.values()]
+        for one in filter(self._is_being_filled, folders.folders):
+            path, nodes = str(outer_folder(one.path)), self._names_in(one)
+            found.append(FolderFinding("degraded", f"the server is filling {path} anew", (), nodes, "", path, True))
+        if not folders.needs_reshape:
+            return found
+        layout = folders.layout
+        if layout.leaving:
+            text = f"the server is taking out {outer_folder(Path(layout.retired[-1]))}"
+        else:
+            text = f"the server is growing to {plural(folders.drives + len(folders.new), 'drive')}"
+        if self._reshape_error:
+            return [*found, FolderFinding("degraded", f"{text}, but cannot go on yet: {self._reshape_error}")]
+        return [*found, FolderFinding("degraded", text, nodes=layout.leaving, progress=True)]
+
+    def _is_being_filled(self, folder: Folder) -> bool:
+        """Whether a node in a working folder is being replaced, or is about to be."""
+        names, now = self._names_in(folder), trio.current_time()
+        children = [one for one in self._supervisor.children if one.name in names and one.is_replaceable]
+        if any(one.name in self._unreplaced or one.name in self._folders.layout.leaving for one in children):
+            return False
+        held = folder.contents(self._folders.config).nodes
+        return any(
+            now < self._filled_until.get(one.name, 0.0)
+            or (now >= self._due.get(one.name, 0.0) and (_has_given_up(one) or one.name not in held))
+            for one in children
+        )
+
     def _show(self, fatal: str) -> None:
-        run, findings = self._config.path(self._config.run), [*self._folders.findings(), *self._replacing.values()]
+        run, findings = self._config.path(self._config.run), self._findings()
         with suppress(OSError):
             if bool(fatal) != (run / FAILED_FILE).exists():
                 (run / FAILED_FILE).touch() if fatal else (run / FAILED_FILE).unlink()
         if findings != self._shown:
             shown, self._shown = self._shown or [], findings
             with suppress(OSError):
-                (run / FINDINGS_FILE).unlink(missing_ok=True)
-                if rows := [(*one, self._covered(one)) for one in findings]:
-                    (run / FINDINGS_FILE).write_bytes(msgspec.json.encode(rows))
-            for _, text, words in (one for one in findings if one not in shown):
+                if not findings:
+                    (run / FINDINGS_FILE).unlink()
+                if findings:
+                    (run / f"{FINDINGS_FILE}.new").write_bytes(msgspec.json.encode(findings))
+                    (run / f"{FINDINGS_FILE}.new").replace(run / FINDINGS_FILE)
+            for one in (one for one in findings if one not in shown):
+                text, words = one.with_remedy, one.words
                 with suppress(OSError):  # the terminal was closed
                     say(f"{text}: `{program()} {' '.join(words)} --dir {self._folders.home}`" if words else text)
 
-    # ---- replacements
+    # ---- failed drives
 
-    def _covered(self, finding: Finding) -> list[str]:
-        """The nodes that a finding explains, because their folder is missing, from a fork, or being filled. The status
-        suggests no command for these nodes."""
-        folders, folder_of = self._folders, self._folders.folder_of
-        found = [
-            folder_of(name) for name, one in self._replacing.items() if one is finding and not self._failures[name]
-        ]
-        found += [one for one in folders.folders if one.is_missing and folders.problem_of(one) == finding]
-        found += [one for one in folders.folders if fork_finding(one) == finding]
-        return [child.name for child in self._supervisor.children if folder_of(child.name) in found]
+    async def _spare_failed(self) -> None:
+        """Let go of the failed drives, or take them back."""
+        with suppress(TrilithError):
+            facts = await self._read_status()
+            failed = [one for one in self._folders.folders if one.failure]
+            names = {name for one in failed for name in self._names_in(one)}
+            if (facts.get("under_replicated") or {}).get("unreachable"):
+                self._needed = failed
+            voters = [one for one in facts["members"] if not one["joining"]]
+            others = [one for one in voters if one["name"] not in names]
+            is_spare = failed != self._needed and 2 * len(others) > len(voters)
+            for child in [child for child in self._supervisor.children if child.name in names]:
+                if is_spare:
+                    await self._supervisor.let_go(child)
+                elif child.is_let_go:
+                    child.wanted.set()
+            self._to_close = failed if is_spare else []
+            if not all(one.is_let_go for one in self._to_close):
+                self._supervisor.changed.set()
+        await trio.sleep(TROUBLE_S)
+        self._is_sparing = False
+
+    def _names_in(self, folder: Folder | None) -> tuple[str, ...]:
+        names = (child.name for child in self._supervisor.children)
+        return tuple(sorted(name for name in names if folder and self._folders.folder_of(name) is folder))
+
+    async def _read_status(self) -> dict[str, Any]:
+        def request() -> dict[str, Any]:
+            with Client(local(self._config, self._supervisor.endpoints.operator), attempts=1) as client:
+                return decode(client.call("GET", "/status"), dict[str, Any])
+
+        return await trio.to_thread.run_sync(request, abandon_on_cancel=True)
+
+    # ---- replacements, and further drives
+
+    @property
+    def _is_reshape_due(self) -> bool:
+        return self._folders.needs_reshape and trio.current_time() >= self._due.get(_RESHAPE, -math.inf)
+
+    async def _work(self) -> None:
+        """Run one task at a time, because each may change the members."""
+        with suppress(TrilithError):
+            suspects, facts = self._suspects(), await self._read_status()
+            if facts["leader"] and not await self._mend(suspects, facts) and self._is_reshape_due and facts["ready"]:
+                await self._reshape()
+        self._is_busy = False
+
+    async def _reshape(self) -> None:
+        try:
+            await run_task(self._config, Reshape(tuple(str(one.path) for one in self._folders.new)))
+        except (TrilithError, OSError) as error:
+            self._failures[_RESHAPE] += 1
+            self._due[_RESHAPE] = trio.current_time() + RESHAPE_RETRY.after(self._failures[_RESHAPE])
+            self._reshape_error = str(error) if self._failures[_RESHAPE] > 1 else ""  # an election may cause one
+        else:
+            self._failures[_RESHAPE], self._reshape_error = 0, ""
+        self._supervisor.changed.set()
 
     def _suspects(self) -> list[Child]:
         """The nodes on working drives that have given up, or whose process has not been examined since its start."""
@@ -184,30 +291,26 @@ class FolderMonitor:
             if child.is_replaceable
             and trio.current_time() >= self._due.get(child.name, -math.inf)
             and not child.paused
+            and child.name not in self._folders.layout.leaving
             and (_has_given_up(child) or (child.was_ready and self._examined.get(child.name) is not child.process))
         ]
 
-    async def _mend(self, suspects: list[Child]) -> None:
-        def request_status() -> dict[str, Any]:
-            with Client(local(self._config, self._supervisor.endpoints.operator), attempts=1) as client:
-                return decode(client.call("GET", "/status"), dict[str, Any])
-
-        with suppress(TrilithError):
-            facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
-            nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
-            hosts = {"", *(nodes[one.name]["host"] for one in self._config.chunkd if one.name in nodes)}
-            for child in suspects if facts["leader"] else ():
-                node = nodes.get(child.name)
-                if node is None or node["host"] not in hosts:  # it was removed, or has moved to another host
-                    self._due[child.name] = trio.current_time() + REPLACED_S
-                elif _has_given_up(child) or self._is_unfinished(child, node):
-                    await self._replace(child)
-                    break  # the replacement has made the status out of date
-                elif node["up"]:
-                    self._examined[child.name] = child.process
-                    if self._replacing.pop(child.name, None):
-                        self._supervisor.changed.set()
-        self._is_busy = False
+    async def _mend(self, suspects: list[Child], facts: dict[str, Any]) -> bool:
+        """Examine the suspects, and return whether one needed a replacement."""
+        nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
+        hosts = {"", *(nodes[one.name]["host"] for one in self._config.chunkd if one.name in nodes)}
+        for child in suspects:
+            node = nodes.get(child.name)
+            if node is None or node["host"] not in hosts:  # it was removed, or has moved to another host
+                self._due[child.name] = trio.current_time() + REPLACED_S
+            elif _has_given_up(child) or self._is_unfinished(child, node):
+                await self._replace(child)
+                return True  # the replacement has made the status out of date
+            elif node["up"]:
+                self._examined[child.name] = child.process
+                if self._unreplaced.pop(child.name, None):
+                    self._supervisor.changed.set()
+        return False
 
     def _is_unfinished(self, child: Child, node: dict[str, Any]) -> bool:
         """Whether a node needs a replacement although it runs: its last one was interrupted, or its old drive is
@@ -217,25 +320,23 @@ class FolderMonitor:
 
     async def _replace(self, child: Child) -> None:
         name, folder = child.name, self._folders.folder_of(child.name)
-        if not self._failures[name]:
-            self._replacing[name] = (
-                "degraded",
-                f"{name} is being made anew in {folder and folder.path}, without a command",
-                (),
-            )
-            self._supervisor.changed.set()
+        path = outer_folder(folder.path) if folder else ""
+        self._filled_until[name] = math.inf
+        self._supervisor.changed.set()
         try:
             await run_task(self._config, ReplaceNode(name))
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
             self._due[name] = trio.current_time() + RETRY.after(self._failures[name])
-            self._replacing[name] = ("degraded", f"{name} could not be made anew yet ({error})", ())
+            text = f"the server could not fill {path} anew yet ({name}: {error})"
+            self._unreplaced[name] = FolderFinding("degraded", text, folder=str(path))
         else:
             self._examined[name] = child.process
             del self._failures[name]
-            self._replacing.pop(name, None)
+            self._unreplaced.pop(name, None)
             self._due[name] = self._replaced_at.get(name, -math.inf) + REPLACED_S
             self._replaced_at[name] = trio.current_time()
+        self._filled_until[name] = trio.current_time() + TROUBLE_S  # until the API processes reach the new node
         self._supervisor.changed.set()
 
 

@@ -6,6 +6,7 @@
   then, because the folders may be copies, and that path would lead to the original.
 * A folder that `trilith disk add` has taken need not be given, unless the given folders have moved.
 * An empty folder is a new drive only if it is mounted like the former one. A mount point without its drive is not.
+  A further folder is compared with the other folders instead.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.config import MISSING, ChunkdConfig, MemberConfig
+from cluster.local.takeover import outer_folder
 
 type Server = MemberConfig | ChunkdConfig
 
@@ -94,6 +96,18 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Map
         if wanted != node.directory:
             directories[node.name] = wanted
     return Placement(places, directories, own, spare)
+
+
+def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path]) -> bool:
+    """Whether a further, empty folder is on a drive. It must be mounted like all given folders beside it. If there are
+    none, it must be mounted like one of the `used` folders."""
+    if (mount := mounts[folder]) is None:
+        return False
+    parent = outer_folder(folder).parent
+    beside = [one for path, one in mounts.items() if one and path != folder and outer_folder(path).parent == parent]
+    if beside:
+        return all(map(mount.is_like, beside))
+    return any(one is not None and mount.is_like(one) for one in map(mounts.get, used))
 
 
 def _former_places(

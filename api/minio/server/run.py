@@ -1,12 +1,14 @@
 """Runs `trilith server`: translates the arguments and variables of `minio server`, and then runs the host.
 
 Each folder has one disk, the configuration and the keys. In a new cluster, the first three folders get a member each.
+A further folder at a later start is taken while the server runs (`api.admin.local.reshape`).
 """
 
 import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from copy import replace
 from functools import partial
 from pathlib import Path
@@ -37,6 +39,7 @@ from cluster.installed import execute_again
 from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
+from cluster.local.server_layout import assumed_layout, change_layout, default_for
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import hidden_clusters, outer_folder, refuse_minio_data
 from cluster.ports import is_loopback, parse_listen
@@ -72,7 +75,8 @@ def run_server(arguments: Arguments) -> None:
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # this signal asks for a restart, and no role runs yet
     with open_folders(spec, create) as folders:
         config = load(folders.base / FILE_NAME)
-        refuse_less_parity(min(parity, len(paths) // 2), config.copies, config.coded)
+        refuse_less_parity(min(parity, folders.drives // 2), config.copies, config.coded)
+        _note_layout(config, folders, spec.copies)
         config = _follow_variables(config, variables, values)
         for line in settings.follow_root_key(config, key) if key else ():
             say(line)
@@ -86,7 +90,8 @@ def run_server(arguments: Arguments) -> None:
             say(
                 f"warning: the objects of the cluster in {hidden} are not served; `trilith server {hidden}` serves them"
             )
-        _warn(config, [one for one in others if certs_dir is None or one != certs_dir.resolve()])
+        others = [one for one in others if certs_dir is None or one != certs_dir.resolve()]
+        _warn(config, others, grows=folders.needs_reshape and folders.layout.follows(config))
         steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
         hand_over(variables)
         then = run(_behind_public_ports(config, replace(spec, apply_file=arguments.apply_file)), steps, folders)
@@ -143,10 +148,17 @@ def _steps(variables: Variables) -> list[Step]:
 
 
 def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
-    """The coding of a new cluster whose objects must survive more lost drives than three copies do. MinIO's sets have
-    at most 16 drives, and at most half of them have parity."""
-    width = min(folders, 16)
-    return {"coded": f"{width - parity}+{parity}"} if 2 < parity <= width // 2 and not copies else {}
+    """The coding of a new cluster, unless it is too small for one or the owner has asked for copies."""
+    default = default_for(folders, parity)
+    return {"coded": default} if "+" in default and not copies else {}
+
+
+def _note_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
+    """Store the size of a server that has no layout yet, and that the owner has chosen `copies`."""
+    layout = folders.layout if folders.layout.drives else assumed_layout(config, folders.drives)
+    if (layout := replace(layout, automatic=()) if copies == config.copies else layout) != folders.layout:
+        with suppress(OSError):  # a server must also start on a full drive
+            change_layout(config, lambda _: layout)
 
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
@@ -227,7 +239,7 @@ def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -
     if "takeover" not in fields:  # a drive of MinIO may have been too slow for the check for a takeover
         refuse_minio_data(folders)
     fields.setdefault("limits", settings.first_limits(len(folders)))
-    stored = replace(spec, listen=None, admin_listen=None, admin_port=None, insecure_listen=False)
+    stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
     create_locked(stored, key, forks=True, **fields)
 
 
@@ -266,10 +278,10 @@ def _follow_variables(config: Config, variables: Variables, values: dict[str, An
     return config
 
 
-def _warn(config: Config, ignored: Sequence[Path]) -> None:
+def _warn(config: Config, ignored: Sequence[Path], *, grows: bool) -> None:
     if read_credentials(config.path(config.identity.credentials)).secret_key == settings.WELL_KNOWN_KEY.secret_key:
         say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
-    if config.copies == 1 and not config.coded:
+    if config.copies == 1 and not config.coded and not grows:
         say("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:
         say(

@@ -1,20 +1,27 @@
 """The erasure codings that buckets use, in the status."""
 
+from itertools import islice
+
 import trio
 
-from api.data.coding.bucket_schemes import schemes_in_use
+from api.data.coding.bucket_schemes import is_chosen, losses_survived, parse_scheme, schemes_in_use, space_factor
 from api.data.coding.placement import not_carried
 from api.data.layout import usable_coded_bytes
 from api.http.counters import Row
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
 from api.operator.status.report import Report, Survey, listed
+from cluster.local.server_layout import ServerLayout, default_for, default_of, parity_of, read_layout
 from cluster.text import plural
+from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 
 FRESH_S_PER_BUCKET = 0.01
 """How long the list of buckets is reused, for each bucket in it. Reading the list then takes a fixed share of the time,
 however many buckets there are."""
+
+ADVISED_MAX = 50
+"""The most buckets that one reading examines for the advice to code them (chosen: each costs a query)."""
 
 _CODINGS: tuple[Row[CodingFacts], ...] = (
     ("trilith_coding_buckets", "Buckets with this erasure coding.", lambda one: one.buckets),
@@ -27,19 +34,49 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the stripes at risk, and the codings that the disks cannot carry."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "coded chunk")
-        report.add(
-            "degraded", f"{chunks} would not survive the loss of a further zone", *repair_command(survey), passing=True
-        )
+        text, repair = f"{chunks} would not survive the loss of a further zone", repair_command(survey)
+        is_progress = not repair and all(one.state == "ok" for one in survey.facts.chunkds)
+        report.add("degraded", text, *repair, passing=True, progress=is_progress, is_effect=True)
     survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
+    layout = read_layout(survey.config) if is_work_folder(survey.config.base) else ServerLayout()
+    if layout.follows(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
+        await _advise_coding(survey, space, layout.drives, report)
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
-    for scheme, names in (await read_codings(survey)).items():
+    used = await read_codings(survey)
+    default = parse_scheme(survey.config.coded) if "+" in survey.config.coded else None
+    if isinstance(default, Coded) and default not in used and not not_carried(default, space.disks):
+        used[default] = []  # so that the status has the space of a server without a bucket
+    for scheme, names in used.items():
         if reason := not_carried(scheme, space.disks):
             buckets = f"{plural(len(names), 'coded bucket')} ({listed(names)})"
             text = f"too few disks for {buckets if names else 'objects that await their rewrite'}: {reason}"
-            report.add("degraded", text, "disk", "add", "NEW_FOLDER")
-        usable = usable_coded_bytes(space.disks, survey.statuses, scheme, reserve) if names else None
+            report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
+        usable = (
+            usable_coded_bytes(space.disks, survey.statuses, scheme, reserve) if names or scheme == default else None
+        )
         codings.append(CodingFacts(scheme.k, scheme.m, len(names), carried=reason is None, usable_bytes=usable))
     report.tables.append((("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in codings]))
+
+
+async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: Report) -> None:
+    """Name the command that gives a server's older buckets the coding of a new server, if that saves space."""
+    present = default_of(survey.config)
+    coding = parse_scheme(wanted := default_for(drives, parity_of(present)))
+    if not isinstance(coding, Coded) or not_carried(coding, space.disks):
+        return
+    larger = (
+        name
+        for scheme, names in (await survey.shared(read_schemes)).items()
+        if space_factor(scheme) > space_factor(coding) and losses_survived(scheme) <= coding.m
+        for name in names
+    )
+    gain = f"would take only {space_factor(coding):.3g} times their size if they were coded {wanted}"
+    if names := [name for name in islice(larger, ADVISED_MAX) if not await is_chosen(survey.calls, name)]:
+        report.add(
+            "advice", f"the large objects in {listed(names)} {gain}", "bucket", "set", names[0], "--coded", wanted
+        )
+    elif present != wanted:
+        report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
 
 async def read_codings(survey: Survey) -> dict[Coded, list[str]]:

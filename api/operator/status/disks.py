@@ -12,7 +12,7 @@ from api.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent,
 from api.http.counters import Row
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Memory, Report, Survey, listed
+from api.operator.status.report import Cause, Memory, Report, Survey, listed
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
 from cluster.config import MISSING, ChunkdConfig, Config, address
 from cluster.local.hints import replace_disk
@@ -74,7 +74,7 @@ def read(survey: Survey, report: Report) -> None:
     facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
     if lack := too_few_disks([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies):
-        report.add(*lack)
+        report.add(*lack, is_effect=True)
     awaited = sorted((one.node for one in awaited_disks(space, survey.config)), key=name_order) if space else []
     for name in awaited:
         text = (
@@ -109,39 +109,48 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
     details = (disk.reason and f": {disk.reason}") + "; its replicas are made on other disks" * disk.absent
     is_only = len(survey.facts.chunkds) == 1  # nothing could fill its replacement
     force = ["--force"] * writes_fail  # the commands otherwise refuse, because too few disks would be left
+    members = _failed_members(survey, disk) if disk.reason else []
+    place = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
+
+    cause = partial(Cause, name, [name, *members])
     match disk.state:
-        case "failed" if is_only or _is_drive_held(survey, disk):
+        case "failed" if is_only or members or _is_server_folder(survey):
             if_lost = "restore a backup" if is_only else "mount an empty one"
-            mend = f"Stop Trilith on its host, {_REPAIR}, and start Trilith"
-            add(f"{name} is failed{details}. {mend}. If the drive is broken, {if_lost}")
+            mend = f"Stop Trilith on its host, {_REPAIR}, and start Trilith. If the drive is broken, {if_lost}"
+            add(f"the drive of {place} has failed ({name}{details})", cause=cause(mend))
         case "failed":
             mend = f"Stop the daemon by the command, then {_REPAIR}. If the drive is broken, mount an empty one"
-            add(
-                f"{name} is failed{details}. {mend}. The status then has the next step", "process", "stop", name, *force
-            )
+            text = f"the drive of {place} has failed ({name}{details})"
+            add(text, "process", "stop", name, *force, cause=cause(f"{mend}. The status then has the next step"))
         case "down" if disk.reason and is_only:
-            add(f"{name} is down{details}. Mount the drive again. If it is lost, restore a backup")
+            mend = "Mount the drive again. If it is lost, restore a backup"
+            add(f"the drive of {place} is gone ({name}{details})", cause=cause(mend))
         case "down" if disk.reason:
-            add(f"{name} is down{details}. Mount the drive again, or replace it", "disk", "replace", name)
+            mend = "Mount the drive again, or replace it"
+            add(f"the drive of {place} is gone ({name}{details})", "disk", "replace", name, cause=cause(mend))
         case "down":
-            add(f"{name} is down{details}", "process", "restart", name, *force, passing=disk.host in survey.restarting)
+            is_passing = disk.host in survey.restarting
+            add(f"{name} is down{details}", "process", "restart", name, *force, passing=is_passing, cause=cause())
         case "read_only":
             hint = "It takes writes again once its drive does; `dmesg` shows whether an error has caused this"
-            add(f"{name} is read only{details}. {hint}")
+            add(f"the drive of {place} is read only ({name}{details})", cause=cause(hint))
         case "new_disk":
-            add(f"{name} is new disk{details}", "disk", "replace", name)
+            add(f"{name} is new disk{details}", "disk", "replace", name, cause=cause())
         case "full":
             add(f"{name} is full{details}", "disk", "add", "NEW_FOLDER")
         case state:
             add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
 
 
-def _is_drive_held(survey: Survey, disk: ChunkdFacts) -> bool:
-    """Whether a member, or the lock of a server's folder, keeps the disk's drive from being unmounted."""
-    if is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server:
-        return True
+def _failed_members(survey: Survey, disk: ChunkdFacts) -> list[str]:
+    """The members on the drive of a disk that take no writes either. They keep that drive from being unmounted."""
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
-    return any(one.refusal == "DriveReadOnly" and one.drive in drives for one in survey.members)
+    return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
+
+
+def _is_server_folder(survey: Survey) -> bool:
+    """Whether a supervisor has a lock on each drive. It lets go only of a drive whose failure it has seen itself."""
+    return is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server
 
 
 async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memory) -> None:

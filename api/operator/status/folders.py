@@ -4,23 +4,17 @@ from contextlib import suppress
 
 import msgspec
 
-from api.operator.schema import Severity
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import Cause, Report, Survey
 from cluster.errors import UNDECODABLE
-from cluster.work_folder import FINDINGS_FILE
-
-
-class _Found(msgspec.Struct, array_like=True):
-    severity: Severity
-    text: str
-    words: list[str]
-    covered: list[str] = []
+from cluster.work_folder import FINDINGS_FILE, FolderFinding
 
 
 def read(survey: Survey, report: Report) -> None:
-    """Report the folders that do not work, and the files that were mended."""
+    """Report the folders that do not work, a change of the drives, and the files that were mended."""
     with suppress(OSError, *UNDECODABLE):
         data = (survey.config.place(survey.config.run) / FINDINGS_FILE).read_bytes()
-        for one in msgspec.json.decode(data, type=list[_Found]):
-            report.add(one.severity, one.text, *one.words)
-            survey.covered.update(one.covered)
+        for one in msgspec.json.decode(data, type=list[FolderFinding]):
+            survey.covered.update(one.nodes)
+            cause = Cause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None
+            text = one.text if cause else one.with_remedy
+            report.add(one.severity, text, *one.words, cause=cause, progress=one.progress, folder=one.folder)

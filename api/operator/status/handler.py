@@ -62,6 +62,7 @@ from api.operator.status import (
     takeover,
     workers,
 )
+from api.operator.status.causes import fold
 from api.operator.status.growth import report_growth
 from api.operator.status.report import Memory, Report, Survey, Table
 from cluster.config import Config
@@ -125,7 +126,8 @@ _NOT_NULLABLE = {"crowded": "protection", "wrong_zones": "protection", "clock_un
 _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")
 _KNOWN: Row[bool] = ("trilith_subject_known", "Whether this subject of the status could be read.", float)
-_FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows.", float)
+_FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows, but for progress.", float)
+_FAILED: Row[int] = ("trilith_failed", "A drive that has failed, or a host that is down.", float)
 _BACKLOGS: tuple[Row[BacklogFacts], ...] = (
     ("trilith_backlog_items", "Replicas or chunks that background work has left.", lambda one: one.left),
     ("trilith_backlog_bytes", "Bytes of these items.", lambda one: one.left_bytes),
@@ -199,11 +201,11 @@ class Status:
             host.needed = "" if host.state == "down" else stopping.why_needed(survey, host)
         report_growth(self._growth, facts, reports["disks"])
         for cause, names in grouped(facts.unknown, causes.__getitem__).items():
-            whole.add("unknown", f"not known: {', '.join(names)} ({cause})")
+            whole.add("unknown", f"not known: {', '.join(names)} ({cause})", is_effect=survey.space is None)
         known = {name: report for name, report in reports.items() if name not in causes}
         self._seen |= {name: report.seen for name, report in known.items()}
         self._is_timing = any(report.is_timing for report in reports.values())
-        findings = [one for report in known.values() for one in report.findings]
+        findings = fold(survey, [one for report in known.values() for one in report.noted])
         _conclude(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]
         whole.measure(_BACKLOGS, facts.backlogs, work="work")
@@ -310,7 +312,7 @@ async def _read_subjects(
             for name in of_metadata:
                 nursery.start_soon(read, name)
     for name in pause.SILENCED if space.paused else ():
-        reports[name].findings.clear()
+        reports[name].noted.clear()
         reports[name].seen.clear()
     if (own := survey.facts.own_host) and not survey.nodes.workers.joining:
         survey.memory.has_caught_up |= not stopping.why_catching_up(survey, own)
@@ -326,14 +328,19 @@ def _conclude(facts: StatusFacts, findings: list[Finding]) -> None:
             facts.findings += some[:FINDINGS_MAX]
             if more := some[FINDINGS_MAX:]:
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
-    facts.reasons = [one.line for one in facts.findings if one.is_problem]
+    problems = [one for one in facts.findings if one.is_problem]
+    facts.reasons = [one.line + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
     facts.notes = [one.line for one in facts.findings if not one.is_problem]
     is_blocked = any(one.severity == "unavailable" for one in findings)
     facts.state = "unavailable" if is_blocked else "degraded" if facts.reasons else "ok"
 
 
 def _counts(findings: list[Finding], known: Container[str]) -> Iterator[Table]:
-    counts = Counter[tuple[str, str]]((one.subject, one.severity) for one in findings)
+    counts = Counter[tuple[str, str]]((one.subject, one.severity) for one in findings if not one.progress)
     series = [(name, one) for name in SUBJECTS if name in known for one in ("unavailable", "degraded", "advice")]
     yield ("subject", "severity"), [_FINDINGS], [(labels, counts[labels]) for labels in series]
+    failures: list[tuple[tuple[str, ...], int]] = [
+        ((one.subject, one.cause), 1) for one in findings if one.cause and not one.progress
+    ]
+    yield ("subject", "cause"), [_FAILED], failures
     yield ("subject",), [_KNOWN], [((name,), name in known) for name in SUBJECTS]

@@ -12,7 +12,7 @@ import trio
 from api.data.layout import name_order
 from api.host_sync.registration import own_gate
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import STARTING_S, Memory, OwnAddress, Report, Survey
+from api.operator.status.report import STARTING_S, Cause, Memory, OwnAddress, Report, Survey
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.address import PENDING, likely_address, lost_address
@@ -76,12 +76,13 @@ def read(survey: Survey, report: Report) -> None:
             since_ms = max(filter(None, times), default=None) if all(times) else None
             report.add(
                 "degraded",
-                describe_down(host),
+                f"the host {host.name} is down",
                 "up",
                 "--detach",
                 host=host.name,
                 since_ms=since_ms,
                 passing=host.name in survey.restarting,
+                cause=Cause(host.name, (*host.members, *host.disks, *host.services), _remedy(host), host.name),
             )
 
 
@@ -111,8 +112,12 @@ def _report_listed(survey: Survey, report: Report) -> None:
 
 def describe_down(host: HostFacts) -> str:
     """What to do about a host that is down."""
+    return f"the host {host.name} is down. {_remedy(host)}"
+
+
+def _remedy(host: HostFacts) -> str:
     replace = f". If it is lost for good, invite a new host by `{host.remedy}` on a host that is up"
-    return f"the host {host.name} is down: start the machine, and Trilith on it{replace * bool(host.remedy)}"
+    return f"Start the machine, and Trilith on it{replace * bool(host.remedy)}"
 
 
 def joining_address(config: Config) -> str:

@@ -8,7 +8,7 @@ import msgspec
 from api.http.counters import Row
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Report, Survey, listed
+from api.operator.status.report import Cause, Report, Survey, listed
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
@@ -52,19 +52,19 @@ def read(survey: Survey, report: Report) -> None:
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
     if survey.space is None and len(facts.members) == 1:
-        report.add("unavailable", "the only member does not serve")
+        report.add("unavailable", "the only member does not serve", is_effect=True)
         if not (facts.members[0].up or facts.members[0].is_foreign or survey.address.lost or survey.address.is_pending):
             report.add(
                 "advice", "it mends itself when it starts; only if its log says that it cannot, recover", "recover"
             )
     elif survey.space is None:
-        report.add("unavailable", "no leader has a majority of the members")
+        report.add("unavailable", "no leader has a majority of the members", is_effect=True)
         is_moving = survey.address.lost or survey.address.is_pending
         has_successor = any(one.is_foreign for one in facts.members)
         if not (is_moving or has_successor) and 2 * sum(one.up for one in facts.members) <= len(facts.members):
             report.add("advice", "first start the other members; only if most are lost for good, recover", "recover")
     elif leaders and leaders[0].drive_fault:
-        report.add("unavailable", f"only reads work, because {leaders[0].shortage}")
+        report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
     elif _lacks_room(survey):
         who = "the member has no" if len(facts.members) == 1 else "too few members have"
         report.add("unavailable", f"{who} room, so changes that need space are refused")
@@ -75,7 +75,7 @@ def read(survey: Survey, report: Report) -> None:
             _report_member(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
         if member.catch_up is not None:
             text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
-            report.add("degraded", text, host=member.host, node=member.name, passing=True)
+            report.add("degraded", text, host=member.host, node=member.name, progress=True)
         if not member.refusal and 100 * member.database_bytes > MAP_PERCENT_WARNED * member.map_bytes:
             text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
@@ -131,10 +131,16 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
         force = ["--force"] * (survey.space is None)  # the command otherwise refuses while there is no quorum
         text = f"{name} does not respond{member.error and ': '}{member.error}"
         add(text, "process", "restart", name, *force, passing=member.host in survey.restarting)
+    elif member.drive_fault:
+        add(f"{name}: {member.shortage}", cause=Cause(name, [name]))
     elif member.refusal:
         add(f"{name}: {member.shortage or member.refusal}")
     if is_learner and not member.joining:
-        add(f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again", passing=True)
+        add(
+            f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again",
+            passing=True,
+            is_effect=True,
+        )
 
 
 def _report_voters(members: list[MemberFacts], report: Report) -> None:

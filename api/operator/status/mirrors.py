@@ -49,11 +49,13 @@ def read(survey: Survey, report: Report) -> None:
 
 def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
-    if fault := mirror.fault(name):
-        add(fault, "disk", "list")
+    if (fault := mirror.fault(name)) and mirror.state == "starting" and mirror.building:
+        add(fault, progress=True)
+    elif fault:
+        add(fault, "disk", "list", passing=mirror.state == "starting", is_effect=True)
     elif mirror.behind_s >= FAILING_S:
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
-        add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list")
+        add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list", is_effect=True)
     if (mended := mirror.mended) and time.time() - mended.time_ms / 1000 < MENDED_S:
         text = mended.describe(name) + ("" if mended.is_copy else "; check its drive")
         is_plain = mended.is_copy and not mended.doubt
@@ -79,4 +81,10 @@ def _report_newer_state(survey: Survey, report: Report) -> None:
             f"no space is freed for up to a day, because newer metadata may be on {listed(disks)}, unreadable since a "
             "start: mount the drive, or else replace or remove the disk"
         )
-        report.add("degraded" if any(node.nearly_full for node in survey.daemons) else "advice", text, "disk", "list")
+        report.add(
+            "degraded" if any(node.nearly_full for node in survey.daemons) else "advice",
+            text,
+            "disk",
+            "list",
+            is_effect=True,
+        )

@@ -59,6 +59,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
                 f"{about}{chunks_have(facts.crowded)} several {files} on one host or drive",
                 "check",
                 passing=True,
+                is_effect=True,
             )
     for wrong in layout.wrong_zones(copies):
         facts.wrong_zones.append(wrong.name)
@@ -139,7 +140,7 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_sprea
         survives_drive &= not host_harms
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:
-        lines.append("one disk: no protection against its loss")
+        lines.append("one drive: no protection against its loss")
     elif not is_spread and not host_harms:
         lines.append("no host may be lost yet: the steward is still spreading chunks over the hosts")
     else:
@@ -174,7 +175,7 @@ def _drive_verdict(drives: dict[str, list[Site]], harms: dict[str, str], *, is_s
     if is_spread and len(drives) == 1:
         yield "all hosts store their data on the same drive of one machine, whose loss is not survived"
     else:
-        yield from _verdict("disk", drives, harms, lambda drive: f"the disk of {drives[drive][0].name}")
+        yield from _verdict("drive", drives, harms, lambda drive: f"the drive of {drives[drive][0].name}")
 
 
 def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:

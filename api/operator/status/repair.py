@@ -34,7 +34,12 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
         report.add_stalled(f"the repair does not advance, with {left} left to make or move")
     if space.repair and space.repair.unanswered:
         names = ", ".join(space.repair.unanswered)
-        report.add("degraded", f"the last check of all replicas is incomplete: {names} did not answer in time", "check")
+        report.add(
+            "degraded",
+            f"the last check of all replicas is incomplete: {names} did not answer in time",
+            "check",
+            is_effect=True,
+        )
     has_work = short is not None or (space.repair is not None and any(space.repair.draining.values()))
     if repair and repair.is_left_known and (repair.left or not has_work):  # an unknown backlog has no entry
         rate = repair.bytes_per_s if repair.left else 0

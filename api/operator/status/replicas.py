@@ -14,6 +14,7 @@ So it is after a writer has crashed or reports have overflowed, until the stewar
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -35,6 +36,7 @@ from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.zones import Zones
 
 SAMPLE_MAX = 1000
 """Chunk rows in the sample, and reported chunks whose rows are read: one page each."""
@@ -73,7 +75,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
         has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
-        _report_short(short, report, repair_command(survey) if has_remedy else (), has_codings=has_codings)
+        repair = repair_command(survey) if has_remedy else ()
+        is_progress = not repair and all(one.state == "ok" for one in facts.chunkds)
+        _report_short(short, report, repair, has_codings=has_codings, is_progress=is_progress)
     report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
     report_repair(survey, space, report)
 
@@ -117,19 +121,18 @@ def _describe_lost(lost: LostObjectsFacts | None) -> str:
     return f"{count} lost: {names}{more}"
 
 
-def _report_short(short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool) -> None:
+def _report_short(
+    short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool, is_progress: bool
+) -> None:
+    add = partial(report.add, "degraded", passing=True, progress=is_progress, is_effect=True)
     files, about = "replicas or fragments" if has_codings else "replicas", "at least " if short.at_least else ""
     if short.unreachable:
         chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
-        report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back")
+        report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back", is_effect=True)
     if short.chunks is None:
-        report.add(
-            "degraded", f"chunks may have too few {files}; the steward has not counted them yet", *repair, passing=True
-        )
+        add(f"chunks may have too few {files}; the steward has not counted them yet", *repair)
     elif short.chunks > short.lost:
-        report.add(
-            "degraded", f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair, passing=True
-        )
+        add(f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair)
 
 
 async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
@@ -150,6 +153,11 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
 
     suspects = {chunk.place: chunk for chunk in (*reported, *filter(is_suspect, sample))}
     short, lost, unreachable = _count(suspects.values(), reachable.keys(), damaged)
+    zones, working = Zones.of(space.disks), reachable.keys() - _read_only(survey)
+    survey.is_at_risk = not all(
+        zones.keeps(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
+        for chunk in (*suspects.values(), *(one for one in sample if not working >= {*one.holders}))
+    )
     repair = space.repair
     is_counted = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
     counted_ms = repair.changed_ms if repair and is_counted else 0
@@ -160,6 +168,10 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
     is_unknown = stored.chunks is None or is_searching or (is_uncounted and not is_complete)
     is_unknown |= _awaits_count(survey, space)
     return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
+
+
+def _read_only(survey: Survey) -> set[bytes]:
+    return {bytes.fromhex(one.disk_id) for one in survey.facts.chunkds if one.state == "read_only"}
 
 
 def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:

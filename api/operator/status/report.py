@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import trio
 
@@ -62,6 +62,25 @@ class OwnAddress:
     is_pending: bool = False
 
 
+class Cause(NamedTuple):
+    """A failed drive, a lost host, or a change of a server's drives. It explains the faults of its `nodes`, and of all
+    nodes on its `host`. `name` is the same in all processes. `remedy` follows the sentence about clients and data."""
+
+    name: str
+    nodes: Collection[str] = ()
+    remedy: str = ""
+    host: str | None = None
+
+
+class Noted(NamedTuple):
+    """A finding with what `api.operator.status.causes` needs to know about it."""
+
+    finding: Finding
+    node: str
+    cause: Cause | None
+    is_effect: bool
+
+
 @dataclass
 class Memory:
     """What an API process remembers between two readings, because a node that is down cannot report it."""
@@ -107,6 +126,7 @@ class Survey:
     account: str = ""  # of the root key
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped in order, or are starting
     covered: set[str] = field(default_factory=set)  # nodes whose state the finding of a host or folder explains
+    is_at_risk: bool = False  # whether some chunks would not survive the loss of a further zone
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 
@@ -135,7 +155,7 @@ class Report:
     """The findings and metrics of one subject. `before` is `seen` of the subject's previous report, if there is one."""
 
     def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
-        self.findings: list[Finding] = []
+        self.noted: list[Noted] = []
         self.backlogs: list[BacklogFacts] = []
         self.tables: list[Table] = []
         self.seen: dict[Hashable, float] = {}
@@ -143,6 +163,10 @@ class Report:
         self._subject = subject
         self._survey = survey
         self._before = before
+
+    @property
+    def findings(self) -> list[Finding]:
+        return [one.finding for one in self.noted]
 
     def add(
         self,
@@ -153,13 +177,18 @@ class Report:
         node: str = "",
         since_ms: int | None = None,
         passing: bool = False,
+        progress: bool = False,
+        cause: Cause | None = None,
+        is_effect: bool = False,
+        folder: str = "",
     ) -> None:
         """Add a finding. `words` are its command, which runs on `host`; by default that is the host of this process.
-        `node` is the process at fault. `since_ms` must be a stored time. `passing` is as in `Finding`."""
+        `node` is the process at fault. `since_ms` must be a stored time. `passing` and `progress` are as in
+        `Finding`. A finding that `is_effect` follows from any failed drive or lost host, if there is one."""
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
         is_here = host is None or len(facts.hosts) == 1 or host == own != ""
-        has_place = bool(words) or host is not None
+        has_place = bool(words or folder) or host is not None
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
         command = shlex.join((*words, "--dir", base) if base else words)
@@ -168,8 +197,9 @@ class Report:
         command = f"{program() if is_here else 'trilith'} {command}" if words else ""
         seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), words), time.time())))
         since = None if since_ms is None else iso_time(since_ms)
-        place = (host, folders.get((host, node), base)) if has_place else ("", "")
-        self.findings.append(Finding(severity, text, self._subject, *place, since, seen, command, passing))
+        place = (host, folder or folders.get((host, node), base)) if has_place else ("", "")
+        finding = Finding(severity, text, self._subject, *place, since, seen, command, passing or progress, progress)
+        self.noted.append(Noted(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
         """Add a finding about work that stands still without an error. `holder` is the steward that has this work; by

@@ -30,9 +30,11 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
             report.add_stalled(f"{_describe(one)}; it does not advance", holder=await _next_holder(survey, one.bucket))
         else:
-            report.add("fact", _describe(one))
+            report.add("fact", _describe(one), is_effect=True)
     if space.converting:
-        report.add("fact", "objects are being converted to the new scheme or encryption of their bucket")
+        report.add(
+            "fact", "objects are being converted to the new scheme or encryption of their bucket", is_effect=True
+        )
     report.measure([_BUCKETS], [len(rewrites)])
     for name, text, value_of in _SUMS:
         report.measure([(name, text, float)], [sum(value_of(one) or 0 for one in rewrites)])

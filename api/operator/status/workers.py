@@ -16,6 +16,9 @@ _OF_OUTSIDE_SERVICES = ("alerts", "audit_webhook", "vault_tokens")
 _OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
 """Error codes that end when the drive takes writes again, or has the right key file."""
 
+_OF_DISKS = ("audit_file", "garbage_collection", "orphans")
+"""The workers that fail while a drive does."""
+
 _OF_PLAIN_PORTS = ("object_https", "operator_https")
 """They attempt nothing (`api.server.public_port`). Their error is the whole finding, with its remedy."""
 
@@ -63,6 +66,6 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
     elif state.condition == "stuck":
         add("degraded", f"the worker {state.name} of {name} hangs", "process", "restart", name)
     elif not is_failing or state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES:
-        add(severity, text)
+        add(severity, text, is_effect=state.error.partition(":")[0] in _OF_DRIVES)
     else:  # the worker retries by itself, so a restart would only hide the error
-        add(severity, text, "logs", name, "--level", "warning")
+        add(severity, text, "logs", name, "--level", "warning", is_effect=state.name in _OF_DISKS)

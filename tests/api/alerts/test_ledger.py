@@ -98,3 +98,18 @@ async def test_a_key_mentions_nobody_in_a_chat_and_an_error_has_no_secret():
     assert "s3cret" not in raised.value.message
     assert not any(markup in posted[0]["text"] for markup in ("<!", "@e", "](", "\n["))
     assert posted[0]["begun"][0]["text"] == text
+
+
+def test_a_failed_drive_has_one_alert_at_its_start_and_one_when_the_repair_has_ended():
+    def announced(finding, seconds):
+        nonlocal now
+        facts = SimpleNamespace(findings=[finding] * bool(finding), state="degraded", hosts=[], leader="a", unknown=[])
+        for now in range(now, now + seconds, 5):  # noqa: B020 - the clock goes on
+            ledger.note_sent(news := ledger.decide(facts, {}, now), now)
+            yield from ["begun"] * len(news.begun) + ["ended"] * len(news.ended)
+
+    ledger, now = Ledger("api-1", {}), 0
+    assert [*announced(Finding("degraded", "the drive of /a has failed", "folders", cause="chunk-1"), 60)] == ["begun"]
+    assert not [*announced(Finding("degraded", "chunk-1 is down", "disks", cause="chunk-1"), 60)]
+    assert not [*announced(Finding("degraded", "7 chunks have too few replicas", passing=True, progress=True), 3600)]
+    assert [*announced(None, 60)] == ["ended"]

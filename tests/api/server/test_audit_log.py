@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from api.http.messages import Notes, ObjectNote, Request
-from api.server import audit_log
+from api.server import audit_files, audit_log
 from api.server.audit_log import AuditLog
 from chaos.harness.webhook import Webhook
 from cluster.config import AuditConfig, S3Config
@@ -109,9 +109,9 @@ async def test_a_name_cannot_control_a_terminal_or_end_a_line(tmp_path: Path) ->
 
 
 async def test_a_short_write_leaves_no_half_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log, write = AuditLog(AuditConfig(), tmp_path, "api-1"), audit_log.os.write
+    log, write = AuditLog(AuditConfig(), tmp_path, "api-1"), audit_files.os.write
     with monkeypatch.context() as patch:
-        patch.setattr(audit_log.os, "write", lambda fd, data: write(fd, data[:20]))
+        patch.setattr(audit_files.os, "write", lambda fd, data: write(fd, data[:20]))
         log.note(request(), 200, "")
         await written(log)
     log.note(request(), 200, "")
@@ -120,7 +120,7 @@ async def test_a_short_write_leaves_no_half_line(tmp_path: Path, monkeypatch: py
 
 
 async def test_a_few_files_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_log, "FILE_BYTES_MAX", 1)
+    monkeypatch.setattr(audit_files, "FILE_BYTES_MAX", 1)
     log = AuditLog(AuditConfig(), tmp_path, "api-1")
     for number in range(7):
         log.note(request(user=str(number)), 200, "")

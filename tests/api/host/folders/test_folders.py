@@ -66,7 +66,7 @@ def test_a_damaged_file_is_made_again(tmp_path, count, name):
     for bad in (good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :], bytes(len(good)), good[:at], b"", None):
         file.unlink() if bad is None else file.write_bytes(bad)
         with opened(*paths) as folders:
-            assert name == COPY_FILE or str(file) in folders.findings()[0][1]
+            assert name == COPY_FILE or str(file) in folders.findings()[0].text
         assert all(read_files(path) == files and (path / COPY_FILE).exists() for path in paths)
 
 
@@ -105,7 +105,7 @@ def test_a_mistake_in_the_configuration_is_named_and_not_undone(two):
     with opened(*two) as folders:
         (file := two[1] / FILE_NAME).write_text(wrong := file.read_text() + "[limitz]\n")
         folders.refresh()
-        assert "not valid" in folders.findings()[0][1]
+        assert "not valid" in folders.findings()[0].text
     with pytest.raises(Refused, match="limitz"), opened(*two):
         pass
     assert file.read_text() == wrong
@@ -141,7 +141,7 @@ def test_a_drive_that_leaves_during_a_look_makes_its_mount_point_no_drive(two, t
     with opened(*two) as folders:
         monkeypatch.setattr(folder_module, "depth_of", depth_of)
         folders.refresh(), folders.refresh()
-        assert "mount point without its drive" in folders.findings()[0][1]
+        assert "mount point without its drive" in folders.findings()[0].text
     assert not any(two[1].iterdir())
 
 
@@ -187,7 +187,7 @@ def test_the_folder_of_a_fork_is_named_and_neither_used_nor_changed(tmp_path, ro
     live, before = tried_copy(tmp_path, 4, [1], rotates=rotates)
     for _ in range(2):
         with opened(*live) as folders:
-            [(_, problem, _)] = [one for one in folders.findings() if one[0] == "degraded"]
+            [problem] = [one.text for one in folders.findings() if one.severity == "degraded"]
             assert f"{live[1]} has another history" in problem
             assert load(folders.base / FILE_NAME).chunkd[1].directory == "missing/chunk-2"
     assert (read_files(live[0])["cluster.key"], read_files(live[1])) == (before[0]["cluster.key"], before[1])

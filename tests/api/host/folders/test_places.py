@@ -1,8 +1,10 @@
 """In which of a server's folders each node is."""
 
+from pathlib import Path
+
 import pytest
 
-from api.host.folders.places import Contents, Mount, NodePlace, place
+from api.host.folders.places import Contents, Mount, NodePlace, is_new_drive, place
 from cluster.config import ChunkdConfig, MemberConfig
 
 DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
@@ -35,3 +37,20 @@ FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("ch
 def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, own):
     found = place(NODES, recorded, given | {"/d1": FIRST})
     assert (found.directories, found.own) == (directories, {"/d1", *own})
+
+
+@pytest.mark.parametrize(
+    ("mounts", "is_new"),
+    [
+        ({"/mnt/a": (0, True), "/mnt/b": (0, True)}, True),
+        ({"/mnt/a": (0, True), "/mnt/b": (2, False)}, False),
+        ({"/mnt/a/data": (1, False), "/mnt/b/data": (1, False)}, True),
+        ({"/data1": (0, True), "/data2": (2, True)}, False),  # a container was given the bare mount point
+        ({"/home/me/data": (3, False), "/mnt/b": (0, True)}, True),
+        ({"/home/me/data": (3, False), "/mnt/a": (0, True), "/mnt/b": (2, False)}, False),
+    ],
+)
+def test_a_further_folder_is_a_drive_only_if_it_is_mounted_like_the_others(mounts, is_new):
+    given = {Path(path): Mount(*mount) for path, mount in mounts.items()}
+    first, *_, last = given
+    assert is_new_drive(last, given, [first]) == is_new

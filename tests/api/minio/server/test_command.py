@@ -70,8 +70,7 @@ def test_each_folder_is_a_disk(folders, shape):
     assert (len(made.member), len(made.chunkd), made.copies, made.s3.like_minio) == (*shape, True)
     for nodes in (made.member, made.chunkd):
         assert [made.path(node.directory).parent.name for node in nodes] == ["d1", "d2", "d3", "d4"][: len(nodes)]
-    assert "trilith disk add" in run(f"server {folders} new", code=1)
-    assert "trilith disk add" in run(f"server new {folders}", code=1)
+    assert made.coded == ("2+2" if len(made.chunkd) == 4 else "")
 
 
 @pytest.mark.parametrize(

@@ -33,16 +33,16 @@ def no_host(host: str, why: str) -> str:
 @pytest.mark.parametrize(
     ("layout", "host", "drive", "summary"),
     [
-        (cluster("a1 a1 a1", "a1x a1y a1z"), False, False, ["one disk: no protection against its loss"]),
+        (cluster("a1 a1 a1", "a1x a1y a1z"), False, False, ["one drive: no protection against its loss"]),
         (cluster("a1 a1 a?", "a1x a1y a1z"), False, False, [ONE_HOST]),
-        (cluster("a1 a2 a3", "a1x a2y a3z"), False, True, [ONE_HOST, "survives the loss of any one of three disks"]),
+        (cluster("a1 a2 a3", "a1x a2y a3z"), False, True, [ONE_HOST, "survives the loss of any one of three drives"]),
         (
             cluster("a4 a4 a4", "a1x a2y a3z"),
             False,
             False,
             [
                 ONE_HOST,
-                "no protection against the loss of the disk of meta-1: the metadata has no quorum without meta-1, "
+                "no protection against the loss of the drive of meta-1: the metadata has no quorum without meta-1, "
                 "meta-2, meta-3",
             ],
         ),
@@ -62,7 +62,7 @@ def no_host(host: str, why: str) -> str:
                 True,
                 [
                     no_host("a", "a write may be acknowledged by chunk-1, chunk-4 alone"),
-                    "survives the loss of any one of four disks",
+                    "survives the loss of any one of four drives",
                 ],
             )
             for layout in (cluster("a1 b2 c3", "a1x b2y c3z a4w"), cluster("a1 b2 c3", "a1x b2y c3z a4x", level=2))
@@ -128,7 +128,7 @@ def test_a_coding_survives_the_loss_of_m_disks(disks, host, drive, last):
 def test_a_drive_with_more_than_m_disks_is_not_survived():
     layout = replace(cluster("a7 a8 a9", "a1p a2q a2r a3s a4t", copies=5), codings={Coded(4, 1): ["photos"]})
     why = "objects coded 4+1 may have too many fragments on chunk-2, chunk-3"
-    assert f"no protection against the loss of the disk of chunk-2: {why}" in protection(layout, []).summary
+    assert f"no protection against the loss of the drive of chunk-2: {why}" in protection(layout, []).summary
 
 
 def test_no_host_may_be_lost_while_chunks_are_not_spread() -> None:

@@ -47,9 +47,10 @@ def test_each_scenario_has_its_section() -> None:
 @state("A disk is lost")
 async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(4) as w:
-        await w.shows("ok", 0, "one disk: no protection against its loss", "on 1 file system\nusable: about ")
+        await w.shows("ok", 0, "one drive: no protection against its loss", "on 1 file system\nusable: about ")
         await w.cluster.stop("chunk-2")
-        await w.shows("degraded", 8, "  chunk-2 is down\n", "  4 chunks have too few replicas\n", "chunk-2    down")
+        one_finding = "  chunk-2 is down. Clients are served, and no data is at risk\n    - 4 chunks have too few"
+        await w.shows("degraded", 8, one_finding, "chunk-2    down")
         assert value(await scrape(w.cluster), "trilith_under_replicated_chunks") == 4
         await w.cluster.start("chunk-2")
         await w.shows("ok", 0)
@@ -58,9 +59,9 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows(
             "degraded",
             8,
-            "chunk-3 is missing. Mount the drive",
+            "chunk-3 is missing). Clients are served, and no data is at risk. Mount the drive",
             "disk replace chunk-3",
-            "  4 chunks have too few replicas\n",
+            "    - 4 chunks have too few replicas\n",
         )
 
 
@@ -90,7 +91,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)
         texts = (
-            "  the host 10.0.0.3 is down: start the machine",
+            "  the host 10.0.0.3 is down. Clients are served, and no data is at risk. Start the machine",
             " host replace 10.0.0.3 --dir ",
             "on a host that is up",
         )

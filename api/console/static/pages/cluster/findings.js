@@ -1,4 +1,4 @@
-// The state of the cluster with its findings: problems first, then advice. Facts that need no action are folded away.
+// The state of the cluster with its findings: problems first, then progress and advice. Facts that need no action are folded away.
 
 import { html } from "../../vendor/preact.js";
 import { CopyButton, Sentence } from "../../parts/fields.js";
@@ -10,6 +10,7 @@ const STATES = {
   degraded: ["warn", "alert", "Something needs attention"],
   unavailable: ["bad", "alert", "The cluster is unavailable"],
 };
+const PROGRESS = ["good", "check", "The cluster works, and is completing its redundancy"];
 
 // An API process of release 0.1.0 on the same port sends only sentences.
 const findingsOf = ({ findings, reasons, notes = [] }) =>
@@ -18,12 +19,13 @@ const findingsOf = ({ findings, reasons, notes = [] }) =>
 const isProblem = ({ severity }) => severity !== "advice" && severity !== "fact";
 
 function Finding({ finding }) {
-  const { text, host, folder, since, seen, command } = finding;
+  const { text, host, folder, since, seen, command, details: consequences = [] } = finding;
   const start = isProblem(finding) && (since || seen) && `Since ${fullTime(since ?? seen)}${since ? "" : " or earlier"}`;
   const details = [start, host && `Host ${host}`, folder && `Folder ${folder}`].filter(Boolean);
   return html`
     <li>
       <${Sentence} text=${text} />
+      ${consequences.length > 0 && html`<ul>${consequences.map((line) => html`<li><small>${line}</small></li>`)}</ul>`}
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
       ${command && html`<div class="snippet"><pre class="code" tabindex="0">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
     </li>
@@ -49,11 +51,15 @@ export function Attention({ loaded: { data, error } }) {
   const { state, repair } = status;
   const findings = findingsOf(status);
   const [advice, facts] = ["advice", "fact"].map((wanted) => findings.filter(({ severity }) => severity === wanted));
-  const [kind, icon, title] = STATES[state] ?? STATES.degraded;
+  const [problems, progress] = [false, true].map((wanted) => findings.filter((one) => isProblem(one) && Boolean(one.progress) === wanted));
+  const isProgress = state === "degraded" && problems.length === 0 && progress.length > 0;
+  const [kind, icon, title] = isProgress ? PROGRESS : (STATES[state] ?? STATES.degraded);
   return html`
     <section class="state ${kind}">
       <h2><${Icon} name=${icon} /> ${state === "ok" && advice.length > 0 ? "The cluster works" : title}</h2>
-      <${Findings} list=${findings.filter(isProblem)} />
+      <${Findings} list=${problems} />
+      ${problems.length > 0 && progress.length > 0 && html`<h3>In progress</h3>`}
+      <${Findings} list=${progress} />
       ${repair && html`<${Repair} repair=${repair} />`}
       ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
       ${facts.length > 0 && html`<details><summary>${plural(facts.length, "fact that needs", "facts that need")} no action</summary><${Findings} list=${facts} /></details>`}

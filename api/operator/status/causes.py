@@ -1,0 +1,102 @@
+"""Makes one finding of a failed drive or a lost host, with its consequences as details. Pure.
+
+* The finding says whether clients are served and whether data is at risk, and then has the only remedy.
+* A consequence is a problem of a node on that drive or host, or one that any such loss has, such as missing replicas.
+* With several causes, an outage stays a finding of its own, because no single cause explains it.
+* A change of a server's drives is a cause too, but takes only the consequences that no failure has taken.
+"""
+
+from collections.abc import Sequence
+from textwrap import shorten
+
+from msgspec.structs import replace
+
+from api.operator.schema import Finding
+from api.operator.status.report import Noted, Survey, listed
+
+DETAILS_MAX = 8
+_DETAIL_CHARACTERS_MAX = 200
+
+
+def fold(survey: Survey, noted: Sequence[Noted]) -> list[Finding]:
+    """The findings, without those that have become the details of a cause."""
+    causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
+    for one in [*causes]:  # a member and a disk may both report their common drive
+        if any(other is not one and _is_on(one, other) for other in causes):
+            causes.remove(one)
+    failures = sum(not one.finding.progress for one in causes)
+    effects: list[list[Finding]] = [[] for _ in causes]
+    others = []
+    for one in (one for one in noted if one not in causes):
+        places = [number for number, cause in enumerate(causes) if _is_on(one, cause)]
+        if one.is_effect and causes and _may_follow(one.finding, failures):
+            places.append(0)
+        if places and (one.finding.is_problem or one.is_effect):
+            effects[places[0]].append(one.finding)
+        else:
+            others.append(one.finding)
+    is_blocked = any(one.finding.severity == "unavailable" for one in noted)
+    folded = [_merged(survey, *pair, is_blocked=is_blocked) for pair in zip(causes, effects, strict=True)]
+    return [*folded, *others]
+
+
+def _may_follow(effect: Finding, failures: int) -> bool:
+    """Without a failure, only what passes by itself is a detail, because progress sends no alert."""
+    if not failures:
+        return effect.passing or effect.severity == "fact"
+    return effect.severity in ("degraded", "advice") or (failures == 1 and effect.is_problem)
+
+
+def _is_on(one: Noted, cause: Noted) -> bool:
+    assert cause.cause is not None
+    return one.node in cause.cause.nodes or one.finding.host == cause.cause.host
+
+
+def _merged(survey: Survey, noted: Noted, effects: Sequence[Finding], *, is_blocked: bool) -> Finding:
+    finding, cause = noted.finding, noted.cause
+    assert cause is not None
+    effects = sorted(effects, key=lambda one: one.severity != "unavailable")
+    details = [one.text.partition(". ")[0] for one in effects]
+    if not finding.progress and len(cause.nodes) > 1:
+        details.append(f"the affected processes are {listed([*cause.nodes])}")
+    verdict = _safety(survey) if finding.progress else _consequence(survey, is_blocked=is_blocked)
+    return replace(
+        finding,
+        severity="unavailable" if any(one.severity == "unavailable" for one in effects) else finding.severity,
+        text=". ".join(filter(None, (finding.text, verdict, cause.remedy))),
+        cause=cause.name,
+        details=tuple(shorten(one, _DETAIL_CHARACTERS_MAX) for one in dict.fromkeys(details))[:DETAILS_MAX],
+    )
+
+
+def _consequence(survey: Survey, *, is_blocked: bool) -> str:
+    """Whether clients are served, and whether data is at risk."""
+    facts, short = survey.facts, survey.facts.under_replicated
+    if survey.space is None:
+        return "Clients are not served, and the state of the data is not known"
+    service = "Clients can only read" if is_blocked else "Clients are served"
+    working = sum(one.up and not one.drive_fault for one in facts.members)
+    if "replicas" in facts.unknown:
+        return f"{service}, and the state of the data is not known"
+    if short is not None and (short.unreachable or short.lost):
+        return f"{service}, but some objects are out of reach"
+    if survey.is_at_risk or (working < 2 and len(facts.chunkds) < 3):
+        return f"{service}, {'and' if is_blocked else 'but'} data is at risk: a further failure can lose objects"
+    return f"{service}, and no data is at risk"
+
+
+def _safety(survey: Survey) -> str:
+    """Whether a server that is filling a drive may lose another one."""
+    facts, space = survey.facts, survey.space
+    if len(facts.chunkds) < 3:
+        return ""
+    layout, short = facts.protection, facts.under_replicated
+    is_safe = (
+        all(one.role != "unreachable" and not one.catch_up and not one.is_learner for one in survey.members)
+        and all(one.state == "ok" for one in facts.chunkds)
+        and not (short or survey.is_at_risk or facts.rewrites or space is None or space.converting)
+        and layout is not None
+        and layout.survives_drive
+        and not layout.single_copy_buckets
+    )
+    return "Any one drive may be lost already" if is_safe else "No drive may be lost yet"

@@ -1,0 +1,199 @@
+"""The files of one audit log. A server keeps an equal copy of them in each of its folders. All functions block.
+
+Rules:
+
+* Lines are written once any copy has them. Each drive is accessed in a thread of its own, so one that hangs delays the
+  lines once, and is then left out until it responds.
+* A copy that has missed lines, such as that on a new drive, first gets them from the copy with the latest line.
+* No line is overwritten. A file with lines that the latest copy lacks is kept as `NAME.other-TIME`.
+"""
+
+import errno
+import fcntl
+import os
+import shutil
+import threading
+import time
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.config import FILE_NAME
+from cluster.limits import KIB, MIB
+from cluster.local.setup import is_inside
+from cluster.work_folder import RUN_NAME, is_work_folder, server_folders
+
+FILE_BYTES_MAX = 64 * MIB
+"""A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
+
+FILES = 5
+"""Files that are kept, the current one included."""
+
+WAIT_S = 2.0
+"""How long the other copies wait for a slow drive (chosen). That drive catches up later."""
+
+RETRY_S = 10.0
+"""The pause after an attempt to complete a copy, unless further lines arrive (chosen)."""
+
+_COMPARED_BYTES = 4 * KIB
+_LINE_START = b'{"time":"'
+
+
+class _State(NamedTuple):
+    """The time in the last line of a copy, and the sizes of its files, the current one first."""
+
+    last_time: bytes
+    sizes: tuple[int, ...]
+
+
+class AuditFiles:
+    """The log with the current `file`. If `base` is the work folder of a server, the log is in the `directory` of each
+    working folder instead."""
+
+    def __init__(self, file: Path, base: str, directory: str) -> None:
+        self.has_copies = is_work_folder(base) and is_inside(directory)
+        self._file, self._base, self._directory = file, base, directory
+        self._threads: dict[Path, threading.Thread] = {}
+        self._current: set[Path] = set()  # the copies that had all lines after the last call of `append`
+        self._retry_at = 0.0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a copy may lack lines, which a call of `append` would add. Reads no drive."""
+        self._current &= (copies := {*self._copies()})
+        return copies != self._current and time.monotonic() >= self._retry_at
+
+    def append(self, lines: bytes) -> None:
+        """Raises OSError if no copy takes the lines."""
+        if not self.has_copies:
+            _append(self._file, lines)
+            return
+        with open(Path(self._base, RUN_NAME, f"{self._file.name}.lock"), "a") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # the extra processes of a node share its files
+            former, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
+            states = self._on_each(copies := self._copies() or [self._file], _state)
+            latest = max(states, key=lambda file: (file in former, states[file].last_time, sum(states[file].sizes)))
+            whole = [file for file in states if states[file] == states[latest]]
+            with suppress(OSError):
+                caught_up = self._on_each(states.keys() - whole, partial(_catch_up, latest=latest), patient=False)
+                whole += [file for file in caught_up if caught_up[file] == states[latest]]
+            self._current = {*(self._on_each(whole, partial(_append, lines=lines)) if lines else whole)}
+            if len(self._current) == len(copies):
+                self._retry_at = 0.0
+
+    def _copies(self) -> list[Path]:
+        folders = server_folders(self._base) if self.has_copies else ()
+        return [Path(one.path, self._directory, self._file.name) for one in folders if one.works]
+
+    def _on_each[T](
+        self, files: Collection[Path], access: Callable[[Path], T], *, patient: bool = True
+    ) -> dict[Path, T]:
+        """The results of the accesses that succeed in time. If `patient`, this waits for the first one, because all
+        drives may have to spin up. Raises OSError if none succeeds."""
+        results: dict[Path, T] = {}
+        errors: list[OSError] = []
+
+        def run(file: Path) -> None:
+            try:
+                results[file] = access(file)
+            except OSError as error:
+                errors.append(error)
+
+        free = [file for file in files if file not in self._threads or not self._threads[file].is_alive()]
+        self._threads |= {file: threading.Thread(target=run, args=(file,), daemon=True) for file in free}
+        for file in free:
+            self._threads[file].start()
+        while True:
+            deadline = time.monotonic() + WAIT_S
+            for file in free:
+                self._threads[file].join(max(0.0, deadline - time.monotonic()))
+            if results:
+                return results.copy()
+            if not patient or len(errors) == len(free):
+                raise errors[0] if errors else OSError(errno.ETIMEDOUT, "all drives hang")
+
+
+def _numbered(file: Path, number: int) -> Path:
+    return file.with_name(f"{file.name}.{number}") if number else file
+
+
+def _size(file: Path) -> int:
+    with suppress(FileNotFoundError):
+        return file.stat().st_size
+    return 0
+
+
+def _state(file: Path) -> _State:
+    """Raises OSError if the folder of the server is gone, so that no line goes to a mount point without its drive."""
+    if not any((one / FILE_NAME).exists() for one in file.parents):
+        raise FileNotFoundError(errno.ENOENT, f"the folder above {file} is empty")
+    return _State(_last_time(file), tuple(_size(_numbered(file, number)) for number in range(FILES)))
+
+
+def _read(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
+    with file.open("rb") as opened:
+        opened.seek(max(0, start))
+        return opened.read(length)
+
+
+def _last_time(file: Path) -> bytes:
+    """The time in the last line of a copy; empty if it has none."""
+    for one in (file, _numbered(file, 1)):
+        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size(one)) else ():  # a line may name 1,000 objects
+            _, found, rest = _read(one, size - length, length).rpartition(_LINE_START)
+            if found:
+                return rest.partition(b'"')[0]
+    return b""
+
+
+def _is_start_of(file: Path, other: Path) -> bool:
+    """Request ids are random, so equal bytes at the end of `file` show that all are equal."""
+    start = max(0, (size := _size(file)) - _COMPARED_BYTES)
+    return size <= _size(other) and _read(file, start, size - start) == _read(other, start, size - start)
+
+
+def _catch_up(file: Path, latest: Path) -> _State:
+    """Make a copy equal to the `latest` one, and return its state."""
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    sources = [_numbered(latest, number) for number in range(FILES)]
+    for number in reversed(range(FILES)):  # the latest copy may have been rotated meanwhile
+        if _size(own := _numbered(file, number)):
+            same = next((at for at, source in enumerate(sources) if at >= number and _is_start_of(own, source)), None)
+            if same is not None:
+                own.replace(_numbered(file, same))
+            elif _size(sources[-1]) and _last_time(own) < _read(sources[-1], len(_LINE_START)):
+                own.unlink()  # it is older than all files that are kept
+            else:
+                own.rename(f"{file}.other-{time.time_ns()}")
+    for number, source in enumerate(sources):
+        if _size(own := _numbered(file, number)) < _size(source):
+            with source.open("rb") as old, open(own, "ab", opener=_open_private) as new:
+                old.seek(new.tell())
+                shutil.copyfileobj(old, new)
+    return _state(file)
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _append(file: Path, lines: bytes) -> None:
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    try:
+        with suppress(OSError):
+            fcntl.flock(fd, fcntl.LOCK_EX)  # the extra processes of a node share its file
+        written = os.write(fd, lines)
+        size = os.fstat(fd).st_size
+        if written < len(lines):
+            os.ftruncate(fd, size - written)  # half a line would spoil the next one
+            raise OSError(errno.ENOSPC, f"{file} took only {written} of {len(lines)} bytes")
+        if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
+            for number in range(FILES - 1, 0, -1):
+                older = _numbered(file, number - 1)
+                if older.exists():
+                    older.replace(_numbered(file, number))
+    finally:
+        os.close(fd)

@@ -1,0 +1,139 @@
+"""`trilith server` gains drives by its command line, and loses them by one command."""
+
+import json
+import shutil
+
+import pytest
+
+from cluster.limits import MIB
+from tests.driver import Site, wait
+from tests.minio_volumes import volumes as of_minio
+from tests.probe.servers import Server
+from tests.stored import volumes
+
+pytestmark = pytest.mark.probe
+
+
+def restart_with(site, drives, *options):
+    server = site.servers[0]
+    with site.stopped():
+        server.drives = drives
+        own = [word for word in server.command if str(word).startswith("--") and "address" in word]
+        server.command = ["server", *(drive.folder for drive in drives), *own, *options]
+    wait(site.status, lambda found: found["state"] != "silent")
+
+
+def grow(site, count, *options):
+    drives = site.servers[0].drives
+    restart_with(site, drives + [site.new_drive(f"new-{number}") for number in range(len(drives), count)], *options)
+    site.wait_ok()
+
+
+def schemes(site, *buckets):
+    found = (json.loads(site.run("bucket", "show", name, "--json").stdout) for name in buckets)
+    return [one.get("coded") or one["copies"] for one in found]
+
+
+def advice(site):
+    return " ".join(one["command"] for one in site.status()["findings"] if one["severity"] == "advice")
+
+
+def assert_has(site, objects):
+    for key, body in objects.items():
+        assert site.http.s3("GET", f"/files/{key}").body == body
+
+
+@pytest.mark.simulated
+def test_one_folder_grows_to_four_and_to_six_but_for_the_buckets_whose_owner_has_chosen():
+    (site := Site()).start()
+    objects = {"large": site.put("large", 2 * MIB), "small": site.put("small")}
+    site.run("bucket", "add", "scratch", "--copies", "1")
+    grow(site, 4)
+    site.run("bucket", "add", "later")
+    assert schemes(site, "files", "scratch", "later") == ["2+2", 1, "2+2"]
+    assert (len(site.status()["members"]), "--coded" in advice(site)) == (3, False)
+    grow(site, 6)
+    site.run("bucket", "add", "last")
+    assert schemes(site, "files", "last") == ["2+2", "4+2"]
+    assert "bucket set files --coded 4+2" in advice(site)
+    with site.stopped():
+        site.servers[0].drives[0].erase()
+    site.wait_ok()
+    assert_has(site, objects)
+
+
+@pytest.mark.simulated
+def test_copies_on_the_command_line_stay_and_the_members_rise():
+    (site := Site()).start("--copies=1")
+    grow(site, 3)
+    site.run("bucket", "add", "later")
+    assert (schemes(site, "files", "later"), len(site.status()["members"])) == ([1, 1], 3)
+
+
+@pytest.mark.simulated
+def test_four_drives_are_taken_out_down_to_one_and_one_returns():
+    (site := Site()).start(drives=4)
+    objects, drives = {"large": site.put("large", 2 * MIB), "small": site.put("small")}, site.servers[0].drives
+    site.run("bucket", "add", "wide", "--coded", "2+2")
+    assert "the bucket wide is set to need 4 drives" in site.run("disk", "remove", drives[0].folder, code=1)
+    site.run("bucket", "remove", "wide")
+    assert "1 bucket changes to 3 copies" in site.run("disk", "remove", drives[0].folder, "--plan")
+    for left in (3, 2, 1):
+        site.run("disk", "remove", drives[3 - left].folder, "--yes", "--dir", drives[3].folder)
+        site.wait_ok()
+        assert (schemes(site, "files"), len(site.status()["members"])) == ([left], 3 if left == 3 else 1)
+        assert_has(site, objects)
+        restart_with(site, drives[::-1][: left + (left == 3)])  # the first one stays on the command line for once
+        site.wait_ok()
+        assert len(site.status()["chunkds"]) == left
+    drives[0].erase()
+    restart_with(site, [drives[3], drives[0]])
+    site.wait_ok()
+    assert schemes(site, "files") == [2]
+    assert_has(site, objects)
+
+
+@pytest.mark.simulated
+def test_the_command_of_the_status_takes_out_a_drive_that_is_lost():
+    (site := Site()).start(drives=4)
+    objects = {"large": site.put("large", 2 * MIB), "small": site.put("small")}
+    restart_with(site, site.servers[0].drives[1:])
+    [problem] = wait(lambda: site.status()["reasons"], lambda found: len(found) == 1 and "are served" in found[0])
+    site.follow(finding=site.problem("none of the given folders", "disk remove"))
+    site.wait_ok()
+    assert "no data is at risk" in problem
+    assert [len(site.status()[kind]) for kind in ("members", "chunkds")] == [3, 3]
+    assert_has(site, objects)
+
+
+@pytest.mark.simulated
+def test_a_folder_with_other_files_is_refused_and_a_mount_point_without_its_drive_is_not_used():
+    (site := Site()).start()
+    server = site.servers[0]
+    (bare := server.folder.with_name("bare")).mkdir()
+    with site.stopped():
+        (bare / "photo.jpg").touch()
+        assert "a new folder must be empty" in site.run("server", server.folder, bare, code=1)
+        (bare / "photo.jpg").unlink()
+        server.command.insert(2, bare)
+    problem = site.problem("looks like a mount point without its drive", "disk add")
+    assert not any(bare.iterdir())
+    site.follow(finding=problem)
+    wait(lambda: schemes(site, "files") == [2])
+    site.wait_ok()
+
+
+@pytest.mark.parametrize(
+    ("name", "root"), [("volume-5-one-folder", volumes.ROOT), ("volume-5-of-minio", (of_minio.ROOT, of_minio.SECRET))]
+)
+def test_a_volume_of_an_earlier_release_grows_and_then_needs_no_first_drive(folder, name, root):
+    volumes.unpack(name, folder)
+    folders = sorted(folder.glob("*/"))
+    folders += [folder / f"new-{number}" for number in range(3)]
+    for one in folders[-3:]:
+        one.mkdir()
+    with Server(*folders, root=root) as server:
+        server.wait_ok()
+    shutil.rmtree(folders[0])
+    with Server(*folders, root=root) as server:
+        volumes.verify_contents(name, server.url, root)
