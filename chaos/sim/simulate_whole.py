@@ -43,7 +43,17 @@ DISASTERS: dict[str, tuple[str, ...]] = {
 }
 """Each choice, and the layouts that can have it."""
 
-CHOICES = {**{layout: (layout,) for layout in LAYOUTS}, **FAULTS, **FEATURES, **DISASTERS}
+GROWTH = "growth"
+"""A fault: the server starts on fewer drives, and gets the others while further faults go on."""
+
+_NEED_FOUR_DRIVES = frozenset(
+    {
+        "damaged-page",
+        *(name for table in (FAULTS, FEATURES) for name, layouts in table.items() if ONE_FOLDER not in layouts),
+    }
+)
+
+CHOICES = {**{layout: (layout,) for layout in LAYOUTS}, GROWTH: (FOUR_DRIVES,), **FAULTS, **FEATURES, **DISASTERS}
 
 
 class Plan(NamedTuple):
@@ -74,19 +84,24 @@ class Request(msgspec.Struct, frozen=True):
 
     def plan(self) -> Plan:
         """The seed chooses a layout that fits the `choices`. It also chooses all else, unless the `choices` name more
-        than a layout. Raises ValueError."""
+        than a layout and growth. Raises ValueError."""
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
-        if not layouts or len(DISASTERS.keys() & self.choices) > 1:
+        is_too_small = GROWTH in self.choices and not _NEED_FOUR_DRIVES.isdisjoint(self.choices)
+        if not layouts or len(DISASTERS.keys() & self.choices) > 1 or is_too_small:
             raise ValueError(f"no seed can have {' and '.join(self.choices)}")
         layout = layouts[self.seed % len(layouts)]
 
         def some(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
-            if {*self.choices} - {layout}:
+            if {*self.choices} - {layout, GROWTH}:
                 return [name for name in table if name in self.choices]
             return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
 
-        return Plan(layout, some(FAULTS, 1, 2, 3, 4, 5), some(FEATURES, 0, 1, 1, 2), some(DISASTERS, 0, 1))
+        faults, features, disasters = some(FAULTS, 1, 2, 3, 4, 5), some(FEATURES, 0, 1, 1, 2), some(DISASTERS, 0, 1)
+        if GROWTH in self.choices or (not self.choices and layout == FOUR_DRIVES and rng.random() < 0.25):
+            faults, features = ([one for one in names if one not in _NEED_FOUR_DRIVES] for names in (faults, features))
+            faults.append(GROWTH)
+        return Plan(layout, faults, features, disasters)
 
     @property
     def command(self) -> str:

@@ -120,7 +120,8 @@ class Cluster:
         folder, attic = Path(host.name, name).absolute(), Path("attic", host.name, name).absolute()
         return mount(Drive(folder, attic, host, 1e-6 if name == "run" else self._sync_s))
 
-    def start(self) -> None:
+    def start(self, *, drives: int | None = None) -> None:
+        """Start all servers. A single one may begin with only some of its `drives`."""
         replace(create, dump=self._with_settings)
         if WORLD.random.random() < 0.5:  # otherwise only large disks save their table, and seldom
             replace(packs, SAVE_CHANGES_MIN=5)
@@ -129,7 +130,7 @@ class Cluster:
         hosts = ",".join(server.host.address for server in self.servers)
         for server in self.servers:
             folders = [drive.folder for drive in server.drives]
-            server.command = ["server", *folders, "--console-address=:9001"]
+            server.command = ["server", *folders[:drives], "--console-address=:9001"]
             if len(self.servers) > 1:
                 server.command = ["autojoin", server.folder, f"--hosts={hosts}", f"--secret-file={secret}"]
                 server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]

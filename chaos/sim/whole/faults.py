@@ -95,6 +95,8 @@ class Faults:
             thread.start()
         for thread in threads:
             thread.join()
+        while self.growth in self._kinds and self._spare_drives():
+            self.growth()
 
     def _repeat(self, inject: Callable[[], None], until: float) -> None:
         while WORLD.now + (pause_s := self._rng.uniform(0, 2 + len(self._kinds) / 2)) < until:
@@ -251,6 +253,21 @@ class Faults:
         for server in self._rng.sample(servers, len(servers)):
             WORLD.sleep(self._seconds() if len(servers) < len(self._servers) else self._rng.random())
             boot(server.host)
+
+    def growth(self) -> None:
+        """Give the server further drives, and restart it. Often cut the power while it takes them."""
+        server = self._servers[0]
+        if spare := self._spare_drives():
+            self._note("growth", _names(new := spare[: self._rng.choice((1, 1, 2, 3))]))
+            server.command = [*server.command[:-1], *(drive.folder for drive in new), server.command[-1]]
+            self.restart(server)
+            if self._rng.random() < 0.7:
+                for _ in range(self._rng.randint(1, 40)):
+                    _wait_for_work(self._rng.choice(new), 0.5)
+                self._without_power("power cut in a growth", [server])
+
+    def _spare_drives(self) -> list[Drive]:
+        return [drive for drive in self._servers[0].drives if drive.folder not in self._servers[0].command]
 
     def wrong_clock(self) -> None:
         """The error stays below the 15 minutes that S3 allows a signature."""

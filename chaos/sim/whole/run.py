@@ -52,7 +52,7 @@ from chaos.load.verdict import find_violations
 from chaos.sim import line_coverage
 from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.simulate_whole import ONE_FOLDER, Plan, Request
+from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, Plan, Request
 from chaos.sim.whole import disasters
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.faults import Faults
@@ -146,7 +146,7 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     )
     transcript.note(str(plan))
     transcript.counts.update(f"seeds with {name}" for name in (plan.layout, *plan.features, *plan.disasters))
-    cluster.start()
+    cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None)
     if "cut-first-start" in plan.faults:
         await trio.to_thread.run_sync(faults.cut_first_start)
     await _wait_formed(cluster)
@@ -169,6 +169,9 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     transcript.counts["acknowledged writes"] = load.progress.acknowledged + len(kept.bodies)
     _check_history(cluster, load)
     await _wait_healed(cluster, kept, faults)
+    if GROWTH in plan.faults:
+        await trio.to_thread.run_sync(faults.emptied)  # the status has said that any drive may be lost
+        await _wait_healed(cluster, kept, faults)
     for _, check in clients:
         await check()
     for name in plan.disasters:
