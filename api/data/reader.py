@@ -1,7 +1,8 @@
 """Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
 
-Replicas in the page cache of this host are read without their daemon. A small range of any other replica takes one
-call to its best holder. Both kinds of read need a `Download` only after a fault (`api.data.direct_download`).
+Replicas and data fragments in the page cache of this host are read without their daemon. A small range of any other
+replica takes one call to its best holder. Both kinds of read need a `Download` only after a fault
+(`api.data.direct_download`).
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
 first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
 fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
@@ -10,7 +11,7 @@ slow clients, and `api.data.read_notes` for the replicas that a read does not us
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import cycle
 from typing import Any
@@ -18,6 +19,7 @@ from typing import Any
 import trio
 
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.data.coding.fragments import Shape
 from api.data.direct_download import DirectDownload
 from api.data.download import Download, Fetch
 from api.data.frame_sink import FrameSink
@@ -34,6 +36,7 @@ from api.data.stripe_sources import Sources
 from api.data.stripes_ahead import PauseWatch, StripesAhead
 from api.encryption.cipher import ObjectKey
 from api.encryption.decryption import inline_content
+from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.config import Config
@@ -107,7 +110,7 @@ class Reader:
 
         pages = self._pages(found, key, start, stop, trace_id)
         download_from = partial(self._download, self._nursery, found, pages, stop, trace_id, again)
-        download = await self._read_directly(pages, found.bucket.space, trace_id, download_from) or download_from(start)
+        download = await self._read_directly(pages, found, trace_id, download_from) or download_from(start)
         try:
             if isinstance(download, Download):
                 await download.begin()
@@ -130,11 +133,15 @@ class Reader:
         return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
     async def _read_directly(
-        self, pages: Pages, space: int, trace_id: str, download_from: Callable[..., Download]
+        self, pages: Pages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
     ) -> DirectDownload | Download | None:
         """Begin a read without a task, or return the download that takes over after a fault. None: it needs a task."""
-        page = pages.maybe_whole()
-        if page is None or not page.segments or (node := self._best_holder(page, page.segments[0])) is None:
+        page, space = pages.maybe_whole(), found.bucket.space
+        if page is None or not page.segments:
+            return None
+        if isinstance(page.segments[0].scheme, Coded):
+            return await self._read_fragments_directly(pages, page, found, trace_id, download_from)
+        if (node := self._best_holder(page, page.segments[0])) is None:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
@@ -166,6 +173,52 @@ class Reader:
         finally:
             loan.release()
         return None
+
+    async def _read_fragments_directly(
+        self, pages: Pages, page: Page, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
+    ) -> DirectDownload | None:
+        """Only if this host has all data fragments of the first stripe; a `Download` fetches any others ahead. Not for
+        an encrypted object, whose fragments must be checked against its chunks (`Sources.check_id`)."""
+        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
+        if pages.is_encrypted or not stripes or not all(map(self._files_of, stripes[0].holders[: stripes[0].scheme.k])):
+            return None
+        if len(stripes) < len(page.segments):
+            with suppress(TrilithError):  # the download meets that again
+                await locations.of(page, len(stripes))
+                stripes += [stripe for _, stripe in locations.stripes_from(page, len(stripes))]
+        if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
+            return None
+        try:
+            more = self._cached_fragments(page, stripes, found.bucket.space, loan, self.notes.is_due(pages.version))
+            piece = next(more, None)
+            return DirectDownload(piece, more, page.start, page.stop, loan.keep(), download_from) if piece else None
+        finally:
+            loan.release()
+
+    def _files_of(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
+        """The files of the first of these disks that this process can read by itself."""
+        return next(filter(None, (node.cached_files for node in self._nodes.for_get(holders))), None)
+
+    def _cached_fragments(
+        self, page: Page, stripes: list[ListedStripe], space: int, buffer: Buffer, is_noted: bool
+    ) -> Iterator[memoryview]:
+        """As `_cached_pieces`, for a page whose first segments have these stripes."""
+        for segment, stripe in zip(page.segments, stripes, strict=False):
+            if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
+                return
+            for fragment in stripe.fragments if is_noted else ():
+                self.notes.add(space, fragment.fragment_id, fragment.holders)
+            shape, offset, end = Shape(stripe.scheme, stripe.size), segment.offset, segment.offset + segment.length
+            while offset < end:
+                index, at = divmod(offset, shape.slice_bytes)
+                fragment, length = stripe.fragments[index], min(end - offset, shape.payload_bytes(index) - at)
+                if (files := self._files_of(fragment.holders)) is None or not (
+                    piece := files.read(space, fragment.fragment_id, at, length, buffer.view, is_encrypted=False)
+                ):
+                    return
+                offset += len(piece)
+                yield piece
 
     def _best_holder(self, page: Page, segment: Segment) -> ChunkClient | None:
         """None if the segment has no known holder, is coded or is compressed."""

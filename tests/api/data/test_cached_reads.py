@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from api.data.buffers import Buffer
+from api.http.ranges import Span
 from chunkd.protocol import cached_files
 from chunkd.protocol.cached_files import CachedFiles, offered_folder
 from chunkd.protocol.hash_lists import HashLists
@@ -118,6 +119,9 @@ async def test_fragments_need_no_daemon_either(tmp_path, asked):
         await until(lambda: all(one.cached_files for one in o.disks.clients))
         found, [stripe] = await put_whole(o, "k", data := random_bytes(SIZE))
         assert await o.content(found) == data
+        async with o.do.objects.content(found, Span(5, SIZE - 5), o.call())() as pieces:
+            assert b"".join([bytes(piece) async for piece in pieces]) == data[5:-5]
+            assert pieces._rest is None  # no task has taken over
         assert not asked
         file_of(o, stripe.fragments[1]).flip(BLOCK_BYTES)
         assert await o.content(found) == data
