@@ -1,6 +1,5 @@
 """No error of one connection or call ends a server, even if a cancellation comes at the same time."""
 
-import signal
 from contextlib import contextmanager
 from functools import partial
 
@@ -245,7 +244,6 @@ async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
 async def test_the_ports_of_a_takeover_go_on_responding(monkeypatch):
     monkeypatch.setattr(waiting_port, "response_to", failing_once(waiting_port.response_to))
     monkeypatch.setattr(waiting_port, "_CONNECTIONS_MAX", 1)
-    monkeypatch.setattr(signal, "signal", lambda *_: None)
     with bind("127.0.0.1:0", shared=False) as bound, logged("connection_failed"):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(takeover._serve, [bound], None, b"\0")

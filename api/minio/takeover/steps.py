@@ -371,19 +371,20 @@ def closed_ports(listens: Iterable[str], certificate: tuple[str, str] | None) ->
     with mmap.mmap(-1, 1) as percent, ExitStack() as running:
         with ExitStack() as bound:
             sockets = [bound.enter_context(bind(listen, shared=False)) for listen in listens]
-            running.enter_context(forked(partial(_serve, sockets, tls, percent)))
+            running.enter_context(forked(partial(_serve_until_signal, sockets, tls, percent)))
         yield partial(percent.__setitem__, 0)
 
 
-def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
+def _serve_until_signal(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
+    for number in (signal.SIGINT, signal.SIGTERM):  # the parent's handlers would raise inside trio
+        signal.signal(number, signal.SIG_DFL)
+    trio.run(_serve, sockets, tls, percent)
+
+
+async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
     def reason() -> str:
         return f"Trilith is taking over the data of MinIO, and serves afterwards; {percent[0]} % are copied"
 
-    async def serve() -> None:
-        async with trio.open_nursery() as nursery:
-            for one in sockets:
-                nursery.start_soon(serve_waiting, one, reason, _AGAIN_S, tls)
-
-    for number in (signal.SIGINT, signal.SIGTERM):  # the parent's handlers would raise inside trio
-        signal.signal(number, signal.SIG_DFL)
-    trio.run(serve)
+    async with trio.open_nursery() as nursery:
+        for one in sockets:
+            nursery.start_soon(serve_waiting, one, reason, _AGAIN_S, tls)

@@ -36,7 +36,8 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     where = ", ".join(map(str, folders))
     if has_run:
         advice = (
-            "Trilith does not serve what MinIO stores. Stop MinIO, and restart Trilith, which then compares the data"
+            "Trilith does not serve what MinIO stores. Unless you are exporting to it, stop MinIO, and restart "
+            "Trilith, which then compares the data"
         )
         report.add("degraded", f"MinIO seems to have run in {where} since the takeover. {advice}")
     elif folders:

@@ -29,7 +29,8 @@ def unlisted(text: str) -> Iterator[str]:
             if name in PREDECESSORS or (opening and name not in LISTED):  # else the word may be the Unix user
                 yield " ".join(line.split()[:2])
             continue
-        if isinstance(commands[name], click.Group) and rest and rest[0] != "--help":
+        is_alone = getattr(commands[name], "invoke_without_command", False) and rest and not rest[0][0].isalpha()
+        if isinstance(commands[name], click.Group) and rest and rest[0] != "--help" and not is_alone:
             name = f"{name} {rest[0].rstrip('.,:')}"
             if name not in commands:
                 if rest[0] not in ("X", "..."):
