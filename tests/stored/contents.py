@@ -94,6 +94,8 @@ class _Calls:
             response = {name: value for name, value in method(**arguments).items() if name != "ResponseMetadata"}
         except ClientError as error:
             response = {"error": error.response["Error"]["Code"]}
+        if response.get("NextKeyMarker") == "":  # releases up to level 5 leave out the empty markers of a last page
+            response = {name: value for name, value in response.items() if value or not name.startswith("Next")}
         if "Body" in response:
             response["Body"] = hashlib.sha256(response["Body"].read()).hexdigest()
         self.responses[" ".join([method.__name__, *arguments.values()])] = response
