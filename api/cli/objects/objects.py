@@ -375,8 +375,8 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: N
         is_missing = not recursive and objects.is_missing(client, targets[0])
         removed = [] if is_missing else [*map(str, removing(client, targets, bypass=bypass))]
     if is_missing:
-        what = "no such version of" if version else "no object"
-        say(f"there is {what} {shown(str(targets[0]))}, so nothing was removed; --recursive removes a folder")
+        what, hint = ("no such version of", "") if version else ("no object", "; --recursive removes a folder")
+        say(f"there is {what} {shown(str(targets[0]))}, so nothing was removed{hint}")
     if as_json:
         print_json({"removed": removed})
     elif recursive:

@@ -1,6 +1,7 @@
 """`trilith share --public` and `--private`."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -12,6 +13,7 @@ from api.client.names import Name, as_folder
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
 
 
 def open_to_all(client: Client, name: Name, origin: Callable[[], str], *, listing: bool, as_json: bool) -> None:
@@ -30,8 +32,12 @@ def open_to_all(client: Client, name: Name, origin: Callable[[], str], *, listin
 
 
 def close(client: Client, name: Name, *, as_json: bool) -> None:
-    """Undo `open_to_all`. Raises Refused (StillPublic) if the bucket's mode or another folder still opens it."""
-    folder = as_folder(name.key)
+    """Undo `open_to_all`. Raises Refused (StillPublic) if the bucket's mode or another folder still opens it.
+    Exits with NOT_FOUND if the folder was not public, because its name may be mistyped."""
+    folder, was_public = as_folder(name.key), True
+    with suppress(Refused):  # the caller may lack the right to read the policy
+        before = decode(client.call("GET", f"{bucket_path(name.bucket)}/access"), dict[str, Any])
+        was_public = bool(_covering(before, folder))
     sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
     report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
     if report["access"] == "public-read":
@@ -41,10 +47,11 @@ def close(client: Client, name: Name, *, as_json: bool) -> None:
         raise Refused("StillPublic", f"{closed} is still public, because {name.bucket}/{one['folder']} is")
     if as_json:
         print_json(report)
-        return
-    say(f"{shown(closed)} is no public folder")
+    say(f"{shown(closed)} {'is private again' if was_public else 'was no public folder, so nothing has changed'}")
     for one in report.get("still_public", ()):
         say(f"the bucket is {'' if one['certain'] else 'possibly '}still open by {shown(one['by'])}")
+    if not was_public:
+        raise SystemExit(CommandExit.NOT_FOUND)
 
 
 def _covering(report: dict[str, Any], folder: str) -> list[dict[str, Any]]:

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from api.cli.output import print_json, say, table
+from api.client import listings
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
@@ -25,6 +26,8 @@ def create(client: Client, target: Name, lasts_s: int, origin: Callable[[], str]
         if error.code == "NoSuchKey":
             say("to share a folder, end its name with a slash")
         raise
+    if target.key.endswith("/") and listings.first_key(client, target) is None:
+        say(f"warning: {shown(str(target))} has no objects yet")
     if as_json:
         print_json(made | {"method": "GET"})
         return

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from api.client.endpoint import local
 from api.client.http import Client, decode
@@ -50,6 +51,11 @@ _RESHAPE = "the layout"  # a key beside the names of nodes
 REPLACED_S = 3600.0
 """A node is replaced at most twice within this time, because its drive may damage each successor (chosen)."""
 
+_KEEP_DRIVE = (
+    "Do not replace this drive, because some objects have no other copy. Save what it still serves, then stop the "
+    "server, and repair the drive with fsck"
+)
+
 
 class FolderMonitor:
     """Watches the folders during one run of the roles. `config` has the nodes of all hosts."""
@@ -69,6 +75,7 @@ class FolderMonitor:
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
         self._reshape_error = ""
+        self._taken: list[Folder] = []  # the folders that the present growth has taken
         self._is_sparing = False
         self._to_close: list[Folder] = []  # the failed folders whose nodes have ended
         self._needed: list[Folder] = []  # the failed folders, if chunks could not be read without them
@@ -177,7 +184,9 @@ class FolderMonitor:
 
     def _findings(self) -> list[FolderFinding]:
         folders = self._folders
-        found = [*folders.findings(), *self._unreplaced.values()]
+        needed = {str(outer_folder(one.path)) for one in self._needed if one.failure and len(folders.folders) > 1}
+        found = [replace(one, remedy=_KEEP_DRIVE) if one.folder in needed else one for one in folders.findings()]
+        found += self._unreplaced.values()
         for one in filter(self._is_being_filled, folders.folders):
             path, nodes = str(outer_folder(one.path)), self._names_in(one)
             found.append(FolderFinding("degraded", f"the server is filling {path} anew", (), nodes, "", path, True))
@@ -190,7 +199,9 @@ class FolderMonitor:
             text = f"the server is growing to {plural(folders.drives + len(folders.new), 'drive')}"
         if self._reshape_error:
             return [*found, FolderFinding("degraded", f"{text}, but cannot go on yet: {self._reshape_error}")]
-        return [*found, FolderFinding("degraded", text, nodes=layout.leaving, progress=True)]
+        new = {name for one in self._taken if not one.problem for name in self._names_in(one)}
+        nodes = (*layout.leaving, *sorted(new - self._supervisor.failed.keys()))  # new nodes are down for a moment
+        return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
     def _is_being_filled(self, folder: Folder) -> bool:
         """Whether a node in a working folder is being replaced, or is about to be."""
@@ -273,6 +284,7 @@ class FolderMonitor:
         self._is_busy = False
 
     async def _reshape(self) -> None:
+        self._taken += [one for one in self._folders.new if one not in self._taken]
         try:
             await run_task(self._config, Reshape(tuple(str(one.path) for one in self._folders.new)))
         except (TrilithError, OSError) as error:
@@ -280,7 +292,7 @@ class FolderMonitor:
             self._due[_RESHAPE] = trio.current_time() + RESHAPE_RETRY.after(self._failures[_RESHAPE])
             self._reshape_error = str(error) if self._failures[_RESHAPE] > 1 else ""  # an election may cause one
         else:
-            self._failures[_RESHAPE], self._reshape_error = 0, ""
+            self._failures[_RESHAPE], self._reshape_error, self._taken = 0, "", []
         self._supervisor.changed.set()
 
     def _suspects(self) -> list[Child]:

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from api.operator.schema import Finding
 from api.operator.status.report import Noted, Survey, listed
 
+NOT_YET = "No drive may be lost yet"
+
 DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
 
@@ -99,4 +101,4 @@ def _safety(survey: Survey) -> str:
         and layout.survives_drive
         and not layout.single_copy_buckets
     )
-    return "Any one drive may be lost already" if is_safe else "No drive may be lost yet"
+    return "Any one drive may be lost already" if is_safe else NOT_YET

@@ -62,7 +62,7 @@ from api.operator.status import (
     takeover,
     workers,
 )
-from api.operator.status.causes import fold
+from api.operator.status.causes import NOT_YET, fold
 from api.operator.status.growth import report_growth
 from api.operator.status.report import Memory, Report, Survey, Table
 from cluster.config import Config
@@ -328,6 +328,9 @@ def _conclude(facts: StatusFacts, findings: list[Finding]) -> None:
             facts.findings += some[:FINDINGS_MAX]
             if more := some[FINDINGS_MAX:]:
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
+    if facts.protection is not None and any(NOT_YET in one.text for one in findings):
+        later = ", once the work in progress has ended"
+        facts.protection.summary = [line + later * line.startswith("survives") for line in facts.protection.summary]
     problems = [one for one in facts.findings if one.is_problem]
     facts.reasons = [one.line + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
     facts.notes = [one.line for one in facts.findings if not one.is_problem]
