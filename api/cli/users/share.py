@@ -38,8 +38,8 @@ _CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernete
 @json_option
 @click.option(
     "--endpoint",
-    help="URL of the object port for the link, as others reach it (default: s3.public_url of the local cluster). Keys "
-    "from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY if they are set, else of the local cluster.",
+    help="URL of the object port for the link, as others reach it (default: s3.public_url of the local cluster). With "
+    "this option, the keys are AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY if those are set.",
 )
 @dir_option("a local cluster")
 def share(

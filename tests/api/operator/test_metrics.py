@@ -167,7 +167,7 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
                         found.setdefault(name, set()).update(sample.labels.keys() - {"le"})
     unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
     unseen |= {"trilith_worker_error_timestamp_seconds", "trilith_host_round_trip_seconds"}
-    unseen |= {"trilith_growth_bytes_per_day", "trilith_full_in_seconds"}
+    unseen |= {"trilith_growth_bytes_per_day", "trilith_full_in_seconds", "trilith_failed"}
     assert found.keys() | unseen == described.keys()
     assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
 
