@@ -231,7 +231,8 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     """The body of HISTORY, and its response (`metaraft.server.peer_histories`).
 
     `committed` describes some committed entries, in order, and `end` the last entry of the log. All voters have once
-    had the entry `acknowledged`. `forks` has the slots in which the sender has found another history.
+    had the entry `acknowledged`. `forks` has the slots in which the sender has found another history. With
+    `is_outvoted` the sender has found that it is the fork itself, and is about to end.
     """
 
     incarnation: str
@@ -239,6 +240,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     end: Landmark
     acknowledged: int = 0
     forks: tuple[int, ...] = ()
+    is_outvoted: bool = False
 
     @property
     def first_entry(self) -> int:

@@ -417,7 +417,7 @@ class Member:
                     channel.post_nowait(Method.NOTE, note)
             elif status.leader is not None and status.leader in self._channels:
                 self._channels[status.leader].post_nowait(Method.REPORT, encode(report))
-            self._histories.require_majority()
+            await self._histories.require_majority(self._channels)
             self.store.acknowledged = max(self.store.acknowledged, self._retention.safe_cut)
             if (difference := self._divergence.verdict()) is not None:
                 if difference.certain:

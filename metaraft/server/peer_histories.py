@@ -12,7 +12,7 @@ A member of an earlier release cannot be compared, and is trusted.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import trio
@@ -104,10 +104,15 @@ class PeerHistories:
             case _:
                 return True
 
-    def require_majority(self) -> None:
-        """Raises IsFork if a majority contradicts this member."""
+    async def require_majority(self, channels: Mapping[int, Channel]) -> None:
+        """Raises IsFork if a majority contradicts this member. It first tells those members, so that the status can
+        name the fork: they may not have seen the contradiction from their side."""
         membership = self._status().membership
         if len(others := sorted(self._rivals() & membership.counted)) >= membership.majority:
+            verdict = encode(replace(self._own(), is_outvoted=True))
+            for channel in [channels[slot] for slot in others if slot in channels]:
+                with suppress(TrilithError):
+                    await channel.call(Method.HISTORY, verdict, deadline=trio.current_time() + PATIENCE_S)
             cause = f"the members in the slots {' and '.join(map(str, others))} have committed other changes"
             raise IsFork(f"this member is from a copy of the cluster that has run on its own: {cause}")
 
@@ -131,7 +136,7 @@ class PeerHistories:
 
     def respond(self, slot: int, theirs: History) -> bytes:
         """The response to HISTORY. Raises DiskFailed."""
-        if self._contradicts(theirs):
+        if theirs.is_outvoted or self._contradicts(theirs):
             self._note(slot, is_same=False)
             return encode(self._own())
         return encode(replace(self._own(), forks=tuple(one for one in self.forks if one != slot)))
