@@ -11,7 +11,7 @@ def main() -> None:
 
     \b
     benchmarks        bench, minio, scaling, stalls, overload, listings, access-checks, encryption, compression,
-                      notifications, copy, coding, edge, disks, repair-time, snapshots
+                      notifications, copy, coding, edge, disks, repair-time, snapshots, large
     simulation        whole: the real product; sim: metadata; chunks: data and steward;
                       mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;

@@ -41,13 +41,15 @@ from chaos.bench import (
     upkeep,
 )
 from chaos.bench.cpu_profile import CAUSES, Profiler
+from chaos.bench.large import run as large
+from chaos.bench.large.steps import STEPS
 from chaos.bench.machine_limits import python_text
 from chaos.bench.minio import tables
 from chaos.bench.minio.stores import ROLES
 from chaos.bench.minio.workloads import WORKLOADS, build_client
 from chaos.bench.scaling import Row, Scaling
 from chaos.harness.programs import output_of
-from chaos.harness.termination import interrupted_once
+from chaos.harness.termination import Terminated, interrupted_once, unless_terminated
 from chaos.sim import many_disks, repair_time
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
@@ -627,6 +629,45 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
             print_json({str(source or "this"): trio.run(functools.partial(measure, temporary / "c", source=source))})
 
 
+@click.command("large")
+@click.argument("folder", type=click.Path(file_okay=False, resolve_path=True, path_type=Path))
+@click.argument("steps", nargs=-1, type=click.Choice(["build", *STEPS]))
+@click.option(
+    "--objects",
+    type=_Steps(click.IntRange(min=1000)),
+    default="1000000,10000000",
+    show_default=True,
+    help="Objects of each cluster.",
+)
+@reporting_errors()
+def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]) -> None:
+    """Build large clusters in FOLDER, and measure their upkeep (default: all STEPS) beside 20 PUTs a second.
+
+    Each object has one chunk, and needs 4.5 kB on the drive. Each of the three members may use a quarter of its
+    database's size as memory, which needs root. The same command continues an interrupted run. The clusters stay in
+    FOLDER.
+    """
+    quiet()
+    folder.mkdir(parents=True, exist_ok=True)
+
+    async def run_all() -> list[large.Results]:
+        return [await large.run(folder / f"{count}-objects", count, steps or STEPS, say) for count in objects]
+
+    try:
+        with unwrap_interrupt():
+            found = trio.run(unless_terminated, run_all)
+    except Terminated:
+        raise click.Abort from None
+    for one in found:
+        sizes = f"a database of {human_bytes(one.database_bytes)}, and {human_bytes(one.memory_bytes)} of memory"
+        click.echo(f"\n{one.objects:,} objects, {sizes} for each member:\n")
+        _print_head("step", "seconds", "µs for an object", "CPU µs", "PUTs", "failed", "growth for a PUT")
+        for name, cost in one.costs.items():
+            times = (f"{1e6 * seconds / cost.objects:,.1f}" for seconds in (cost.seconds, cost.cpu_s))
+            growth = human_bytes(cost.grown_bytes // max(1, cost.puts))
+            _print_row(name, f"{cost.seconds:,.0f}", *times, f"{cost.puts:,}", cost.failed_puts, growth)
+
+
 def _save(report: object, file: Path | None) -> None:
     if file is not None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
@@ -653,6 +694,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_fairness,
     measure_leader,
     measure_replacement,
+    measure_large,
     measure_listings,
     measure_access_checks,
     copy,

@@ -18,7 +18,7 @@ import trio
 from chaos.bench.throughput import Target, content, send
 from chaos.harness.processes import Roles
 from cluster.config import Config
-from metaraft.protocol.model import Bucket
+from metaraft.protocol.model import DEFAULT_BUCKET, Bucket, Version
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.schema import APPLIED_KEY, version_key, versions_key
@@ -67,7 +67,7 @@ class BulkLoad:
     def grow(self, keys: int) -> None:
         """Add keys until there are so many."""
         for numbers in batched(range(self.keys, keys), BATCH, strict=False):
-            with self._transaction() as rows:
+            with self.transaction() as rows:
                 _clone_first(Counters(rows), numbers)
             self.keys += len(numbers)
 
@@ -76,7 +76,7 @@ class BulkLoad:
         with ExitStack() as stack:
             journals = [stack.enter_context(closing(open_journal(self._config, one))) for one in self._config.member]
             index, term = 1 + max(one.last_index for one in journals), 1 + max(one.term for one in journals)
-            with self._transaction() as rows:
+            with self.transaction() as rows:
                 rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
             for member, journal in zip(self._config.member, journals, strict=True):
                 file = store_directory(self._config, member) / DATA_FILE
@@ -86,6 +86,10 @@ class BulkLoad:
                 journal.set_term(term, None)
                 journal.reset(index, term)
                 journal.sync()
+
+    def remove(self) -> None:
+        """Delete this copy of the database."""
+        shutil.rmtree(self._directory)
 
     def _copy_newest(self) -> None:
         """Copy the database that has applied most: a follower may have stopped before the last commit."""
@@ -100,7 +104,8 @@ class BulkLoad:
                 frozen.copy_into(file.fileno())
 
     @contextmanager
-    def _transaction(self) -> Iterator[LmdbRows]:
+    def transaction(self) -> Iterator[LmdbRows]:
+        """A write transaction that keeps the stored set hash right."""
         environment = open_environment(self._directory, self._config.limits.map_bytes, create=False)
         with closing(environment), environment.begin(write=True) as txn:
             rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))
@@ -109,17 +114,23 @@ class BulkLoad:
             rows.note(APPLIED_KEY, encode_row(applied))
 
 
-def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:
-    """What `metaraft.state.versions.add_version` writes for new keys with inline content, without its checks."""
-    bucket = counters.bucket("default")
+def first_version(counters: Counters) -> tuple[Bucket, Version]:
+    """The default bucket, and the object that was stored in it by S3."""
+    bucket = counters.bucket(DEFAULT_BUCKET)
     assert isinstance(bucket, Bucket)
     place = place_of(bucket, loaded_key(0))
     assert isinstance(place, Place)
     first = newest_version(counters, place)
     assert first is not None, "the first key was acknowledged"
+    return bucket, first.version
+
+
+def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:
+    """What `metaraft.state.versions.add_version` writes for new keys with inline content, without its checks."""
+    bucket, first = first_version(counters)
     for number in numbers:
-        version = msgspec.structs.replace(first.version, revision=counters.revise(bucket.space))
+        version = msgspec.structs.replace(first, revision=counters.revise(bucket.space))
         versions = versions_key(bucket.space, bucket.bucket_id, loaded_key(number).encode())
         counters.rows.insert(version_key(versions, version.revision), encode_row(version))
-    counters.add_usage(bucket, first.version.owner, first.version.size * len(numbers), len(numbers))
+    counters.add_usage(bucket, first.owner, first.size * len(numbers), len(numbers))
     counters.flush()

@@ -1,0 +1,1 @@
+"""`trilith chaos large`: what the upkeep of a cluster costs when its database is much larger than the memory."""

@@ -1,0 +1,145 @@
+"""Builds a cluster of millions of objects with one chunk each, in minutes.
+
+One object is stored by S3. The others get copies of its rows, with their own digests, and their chunks are written
+straight into packs. So each object can be read, checked and deleted as if a client had stored it. Rows are inserted in
+random order, because the fill and the order of the pages decide what a copy of the database costs.
+"""
+
+import hashlib
+import os
+from array import array
+from collections.abc import Callable, Sequence
+from itertools import batched
+from pathlib import Path
+from random import Random
+
+import msgspec
+import trio
+from awscrt.checksums import crc64nvme
+from blake3 import blake3
+from msgspec.structs import replace
+
+from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, first_version
+from chaos.harness.processes import Roles
+from chunkd.protocol.chunk_format import ID_BYTES, chunk_id, hash_block
+from chunkd.store.layout import Layout, make_pack_folder
+from chunkd.store.pack_format import PAGE_BYTES, SALT_BYTES, PackId, Record, encode_entry, encode_head, encode_index
+from chunkd.store.pack_writer import PACK_RECORDS_MAX
+from cluster.config import Config, MirrorConfig
+from cluster.disk import Disk
+from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Parts, Version
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import chunk_key, scheme_bytes, version_key, versions_key
+from metaraft.state.counters import Counters
+
+OLD_DAYS = 100
+"""Every tenth object was stored so long ago."""
+
+_GROUPS = 16
+"""Keys and chunk ids are inserted in one transaction for each first hex digit. A transaction over the whole range of
+keys would copy every page of the tree."""
+
+_FIRST_PACK = 1000  # after the packs that the daemons have written themselves
+
+
+def content_of(number: int) -> bytes:
+    """The content of an object. The numbers begin with 1, because the first object was stored by S3."""
+    return b"%0*d" % (OBJECT_BYTES, number)
+
+
+def key_of(number: int) -> str:
+    """A key of 62 bytes. The order of the keys is unrelated to that of the numbers and that of the chunk ids."""
+    return f"{_md5(content_of(number)).hex()}/{number:025}.jpg"
+
+
+def is_old(number: int) -> bool:
+    return number % 10 == 9
+
+
+async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
+    """Create a stopped cluster with three members and three disks, whose default bucket has so many objects."""
+    roles = Roles(folder)
+    limits = replace(roles.config.limits, inline_bytes=0, free_percent_min=0.0)
+    roles.configure(config := replace(roles.config, limits=limits, mirror=MirrorConfig(enabled=False)))
+    load = await BulkLoad.begin(roles)
+    say("writing the packs")
+    ids = await trio.to_thread.run_sync(_write_packs, config, objects)
+    by_key, by_id = [array("I") for _ in range(_GROUPS)], [array("I") for _ in range(_GROUPS)]
+    for number in range(1, objects):
+        by_key[_md5(content_of(number))[0] >> 4].append(number)
+        by_id[ids[number * ID_BYTES] >> 4].append(number)
+    for group in range(_GROUPS):
+        await trio.to_thread.run_sync(_write_rows, load, by_key[group], by_id[group], ids)
+        say(f"wrote {group + 1} of {_GROUPS} parts of the database")
+    say("copying the database to the members")
+    await trio.to_thread.run_sync(load.install)
+    load.remove()
+
+
+def _write_packs(config: Config, objects: int) -> bytes:
+    """Give each disk all chunks, and return their ids in order. The disks share the files through hard links."""
+    layouts = [Layout(config.path(node.directory)) for node in config.chunkd]
+    for layout in layouts:
+        make_pack_folder(Disk(), layout)
+    ids = bytearray(ID_BYTES)
+    for at, numbers in enumerate(batched(range(1, objects), PACK_RECORDS_MAX, strict=False)):
+        pack, data, entries = PackId(_FIRST_PACK + at, Random(at).randbytes(SALT_BYTES)), bytearray(), bytearray()
+        for number in numbers:
+            hashes = hash_block(content := content_of(number))
+            ids += (name := chunk_id(OBJECT_BYTES, hashes))
+            record = Record(pack.number, len(data), OBJECT_BYTES, (DEFAULT_SPACE, name))
+            data += encode_head(pack, record, 0) + hashes + content
+            entries += encode_entry(record)
+        data += bytes(-len(data) % PAGE_BYTES)
+        for suffix, body in (".pack", bytes(data)), (".index", encode_index(pack, len(data), bytes(entries))):
+            layouts[0].pack(pack, suffix).write_bytes(body)
+            for layout in layouts[1:]:
+                os.link(layouts[0].pack(pack, suffix), layout.pack(pack, suffix))
+    return bytes(ids)
+
+
+def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], ids: bytes) -> None:
+    """Insert the version rows of some objects, and the chunk rows of others."""
+    with load.transaction() as rows:
+        counters = Counters(rows)
+        bucket, first = first_version(counters)
+        young, old = (_template(first, days) for days in (0, OLD_DAYS))
+        for number in versions:
+            content, revision = content_of(number), counters.revise(bucket.space)
+            values = {
+                b"revision": msgspec.msgpack.encode(revision),
+                b"etag": (md5 := _md5(content)).hex().encode(),
+                b"md5": md5,
+                b"chunk": ids[number * ID_BYTES : (number + 1) * ID_BYTES],
+                b"BLAKE3": blake3(content).digest(),
+                b"CRC64NVME": crc64nvme(content).to_bytes(8),
+            }
+            key = versions_key(bucket.space, bucket.bucket_id, key_of(number).encode())
+            rows.insert(version_key(key, revision), (old if is_old(number) else young) % values)
+        scheme, chunk = scheme_bytes(bucket.scheme), encode_row(Chunk(OBJECT_BYTES, 1, None, tuple(counters.disks)))
+        for number in chunks:
+            rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)
+        counters.add_usage(bucket, first.owner, OBJECT_BYTES * len(versions), len(versions))
+        counters.flush()
+
+
+def _template(version: Version, age_days: int) -> bytes:
+    """The row of a version as a format for the operator `%`, which is several times as quick as encoding each row."""
+    assert isinstance(version.body, Parts)
+    (part,), revision = version.body.parts, 0x7E57_7E57_7E57_7E57
+    row = encode_row(replace(version, revision=revision, created_ms=version.created_ms - age_days * 86_400_000))
+    values = {
+        "revision": msgspec.msgpack.encode(revision),
+        "etag": version.etag.encode(),
+        "md5": part.md5,
+        "chunk": part.chunks[0].chunk_id,
+        **{name: checksum.value for name, checksum in version.checksums.items()},
+    }
+    row = row.replace(b"%", b"%%")
+    for name, value in values.items():
+        row = row.replace(value.replace(b"%", b"%%"), b"%%(%b)b" % name.encode())
+    return row
+
+
+def _md5(content: bytes) -> bytes:
+    return hashlib.md5(content, usedforsecurity=False).digest()

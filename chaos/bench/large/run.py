@@ -1,0 +1,81 @@
+"""Runs the steps on one cluster, and keeps each result in the cluster's folder, so that a run can be resumed."""
+
+import shutil
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+import msgspec
+import trio
+
+from chaos.bench.large.build import build
+from chaos.bench.large.site import Site, Writes, database_files
+from chaos.bench.large.steps import STEPS
+from cluster.config import FILE_NAME, load
+from cluster.limits import MIB
+
+MEMORY_BYTES_MIN = 256 * MIB
+"""A member and its child processes need so much, however small the database is."""
+
+_RESULTS = "results.json"
+
+
+class Cost(msgspec.Struct):
+    """What a step has cost. The CPU time is that of all processes, and includes the writes of the clients.
+    `grown_bytes` is the growth of the file of the members that were not replaced."""
+
+    objects: int
+    seconds: float
+    cpu_s: float
+    puts: int
+    failed_puts: int
+    grown_bytes: int
+
+
+class Results(msgspec.Struct):
+    """`memory_bytes` is the limit of each member."""
+
+    objects: int
+    database_bytes: int
+    memory_bytes: int
+    costs: dict[str, Cost] = {}
+
+
+async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[[str], None]) -> Results:
+    """Build the cluster in `folder` unless it is complete, and run those of the steps that have no result.
+
+    Raises Refused (NoCgroups), and RuntimeError if a step fails or an object is wrong afterwards.
+    """
+    if (folder / _RESULTS).exists():
+        results = msgspec.json.decode((folder / _RESULTS).read_bytes(), type=Results)
+    else:
+        shutil.rmtree(folder, ignore_errors=True)
+        await build(folder, objects, say)
+        size = database_files(load(folder / FILE_NAME))[0].stat().st_size
+        _save(folder, results := Results(objects, size, max(MEMORY_BYTES_MIN, size // 4)))
+    if left := [name for name in STEPS if name in steps and name not in results.costs]:
+        say("starting the cluster")
+        async with Site.running(folder, objects, results.memory_bytes, say) as site:
+            for name in left:
+                say(f"running the step {name}")
+                results.costs[name] = await _measure(site, name)
+                await site.verify()
+                _save(folder, results)
+    return results
+
+
+async def _measure(site: Site, name: str) -> Cost:
+    files, writes = database_files(site.roles.config), Writes()
+    before = {(found := file.stat()).st_ino: found.st_size for file in files}
+    began, cpu_s = trio.current_time(), site.cpu_s()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(site.write, writes)
+        objects = await STEPS[name](site)
+        nursery.cancel_scope.cancel()
+    seconds, cpu_s = trio.current_time() - began, site.cpu_s() - cpu_s
+    grown = max(found.st_size - before.get(found.st_ino, found.st_size) for found in map(Path.stat, files))
+    return Cost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown)
+
+
+def _save(folder: Path, results: Results) -> None:
+    (draft := folder / f"{_RESULTS}.new").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
+    draft.replace(folder / _RESULTS)

@@ -1,0 +1,184 @@
+"""The running cluster of `trilith chaos large`, and the clients that write to it and check it."""
+
+import os
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Self
+
+import trio
+
+from chaos.bench.bulk_load import OBJECT_BYTES
+from chaos.bench.large.build import content_of, is_old, key_of
+from chaos.bench.servers import Servers
+from chaos.bench.throughput import Target
+from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.harness.local_cluster import NO_STATE
+from chaos.harness.memory_groups import drop_from_cache, memory_group
+from chaos.harness.processes import Roles
+from cluster.config import Config
+from cluster.exit_codes import RoleExit
+from cluster.identity import OPERATOR_NAME, load_identity
+from cluster.local.create import STEWARD_NAME
+from metaraft.members.operator import Operator, connected
+from metaraft.protocol.messages import MemberStatus
+from metaraft.protocol.model import DEFAULT_BUCKET
+from metaraft.protocol.queries.buckets import GetUsage
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.storage.member_folder import store_directory
+
+PUTS_PER_S = 20
+_WRITERS = 4
+_SAMPLES = 200
+_POLL_S = 0.5
+_RESPONSE_S = 60.0
+_START_S = 1800.0
+_COMMANDS = "commands"
+
+
+@dataclass
+class Writes:
+    """The PUTs that were acknowledged, and those that got an error."""
+
+    stored: int = 0
+    failed: int = 0
+
+
+def database_files(config: Config) -> list[Path]:
+    return [store_directory(config, member) / DATA_FILE for member in config.member]
+
+
+def _has_started(status: dict[str, Any]) -> bool:
+    are_up = all(node["up"] and not node.get("loading") for node in (*status["members"], *status["chunkds"]))
+    return are_up and status["leader"] is not None
+
+
+class Site:
+    """Each member has a cgroup of its own, and the commands have one more. The steward runs only once a step asks for
+    it, because it begins with a count of all replicas, which would be charged to the other steps."""
+
+    operator: Operator
+
+    def __init__(self, roles: Roles, objects: int, say: Callable[[str], None]) -> None:
+        self.roles = roles
+        self.objects = objects
+        self.say = say
+        self.replaced = ""
+        """The member that was killed to be replaced, until its successor has started."""
+        self._confined: dict[str, list[str]] = {}
+
+    @classmethod
+    @asynccontextmanager
+    async def running(
+        cls, folder: Path, objects: int, memory_bytes: int, say: Callable[[str], None]
+    ) -> AsyncIterator[Self]:
+        """Start the cluster with cold databases. Raises Refused (NoCgroups), RuntimeError if a process ends."""
+        site = cls(roles := Roles(folder), objects, say)
+        config = roles.config
+        for file in database_files(config):
+            await trio.to_thread.run_sync(drop_from_cache, file)
+        with ExitStack() as stack:
+            for name in (_COMMANDS, *(member.name for member in config.member)):
+                site._confined[name] = stack.enter_context(memory_group(name, memory_bytes))
+            stack.callback(roles.end)
+            for node in config.nodes:
+                if node.name != STEWARD_NAME:
+                    site.start(node.name)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(site._supervise)
+                wait = partial(roles.wait_for_status, _has_started, timeout_s=_START_S)
+                await trio.to_thread.run_sync(wait, abandon_on_cancel=True)
+                async with connected(config, load_identity(config, OPERATOR_NAME)) as site.operator:
+                    yield site
+                nursery.cancel_scope.cancel()
+
+    def start(self, name: str) -> None:
+        """Start a process unless it runs."""
+        if name not in self.roles.processes or self.roles.processes[name].poll() is not None:
+            self.roles.start(name, wait=False, wrap=self._confined.get(name, ()))
+
+    async def _supervise(self) -> None:
+        """Start a member again when it asks for that, and once its replacement has created its folder."""
+        config = self.roles.config
+        while True:
+            for name, process in self.roles.processes.copy().items():
+                code = process.poll()
+                if code is None or (name == self.replaced and not config.path(config.role(name).directory).exists()):
+                    continue
+                if code != RoleExit.AGAIN and name != self.replaced:
+                    raise RuntimeError(f"{name} has exited with {code}; see {self.roles.log_file(name)}")
+                self.replaced = "" if name == self.replaced else self.replaced
+                self.start(name)
+            await trio.sleep(0.1)
+
+    async def until(self, condition: Callable[[], Awaitable[bool]]) -> None:
+        while not await condition():  # noqa: ASYNC110 - other processes do the work
+            await trio.sleep(_POLL_S)
+
+    async def command(self, *arguments: str | Path) -> None:
+        """Run `trilith` for this cluster. Raises RuntimeError."""
+        line = [*self._confined[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
+        variables = os.environ | NO_STATE | {"TRILITH_DIR": str(self.roles.folder)}
+        done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False, env=variables)
+        if done.returncode:
+            output = (done.stdout + done.stderr)[-3000:].decode(errors="replace")
+            raise RuntimeError(f"`trilith {arguments[0]}` has exited with {done.returncode}: {output}")
+
+    def cpu_s(self) -> float:
+        """The CPU time of all processes so far, also of those that have ended."""
+        running = tuple(one.pid for one in self.roles.processes.values() if one.poll() is None)
+        times = os.times()
+        return Servers(running).cpu_s() + times.children_user + times.children_system
+
+    async def members(self) -> list[MemberStatus]:
+        return await self.operator.client.status()
+
+    async def built_objects_left(self) -> int:
+        """The objects that remain of those that were built. Each object of `write` is one byte larger than these."""
+        deadline = trio.current_time() + _RESPONSE_S
+        usage = (await self.operator.client.read(GetUsage(DEFAULT_BUCKET), deadline=deadline)).usage
+        return usage.objects - (usage.bytes - OBJECT_BYTES * usage.objects)
+
+    async def write(self, writes: Writes) -> None:
+        """PUT new objects between the built ones at `PUTS_PER_S`, until cancelled."""
+
+        async def put_repeatedly(connection: Connection) -> None:
+            while True:
+                due = trio.current_time() + _WRITERS / PUTS_PER_S
+                path, status = target.path(os.urandom(31).hex()), 0
+                with suppress(ConnectionFailed):
+                    status = (await connection.request("PUT", path, body=os.urandom(OBJECT_BYTES + 1))).status
+                writes.stored += status == 200
+                writes.failed += status != 200
+                await trio.sleep_until(due)
+
+        with closing(Target(self.roles.access(), s3=True)) as target:
+            async with trio.open_nursery() as nursery:
+                for _ in range(_WRITERS):
+                    nursery.start_soon(put_repeatedly, target.connection())
+
+    async def verify(self) -> None:
+        """Read a sample of the objects, and compare the members. Raises RuntimeError, trio.TooSlowError."""
+        left = await self.built_objects_left()
+        with closing(Target(self.roles.access(), s3=True)) as target:
+            connection = target.connection()
+            for number in Random().choices(range(1, self.objects), k=_SAMPLES):
+                response = await connection.request("GET", target.path(key_of(number)))
+                may_be_gone = is_old(number) and left < self.objects
+                must_be_gone = is_old(number) and left <= self.objects - self.objects // 10
+                is_right = may_be_gone if response.status == 404 else response.body == content_of(number)
+                if not is_right or (must_be_gone and response.status != 404):
+                    raise RuntimeError(f"GET {key_of(number)} returned {response.status}: {response.body[:500]!r}")
+
+        async def are_equal() -> bool:
+            found = {(one.applied, one.set_hash) for one in await self.members()}
+            if len(found) > len(dict(found)):
+                raise RuntimeError(f"the members have different rows: {found}")
+            return len(found) == 1
+
+        with trio.fail_after(_START_S):
+            await self.until(are_equal)

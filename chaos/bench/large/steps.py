@@ -1,0 +1,84 @@
+"""The kinds of upkeep that `trilith chaos large` measures. Each runs from its command to its end, and returns the
+number of objects that it has worked on. A step that was interrupted can be run again."""
+
+import shutil
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from chaos.bench.large.build import OLD_DAYS
+from chaos.bench.large.site import Site
+from chaos.bench.large_database import leader_slot
+from cluster.config import MirrorConfig
+from cluster.local.create import STEWARD_NAME
+from metaraft.members.replace import Replacement
+from metaraft.members.replacement_state import make_note
+from metaraft.protocol.model import DEFAULT_BUCKET
+
+_BACKUP, _RESTORED = "metadata.snapshot", "restored"
+
+
+async def _replace_member(site: Site) -> int:
+    """A follower loses its folder, and its successor copies the database."""
+    config = site.roles.config
+    node = config.member[await leader_slot(site.operator.client) % len(config.member)]
+    site.replaced = node.name
+    site.roles.kill(node.name)
+    shutil.rmtree(config.path(node.directory))
+    await Replacement(site.operator, node, make_note(config, node, address="", other_host=False), site.say).run()
+    return site.objects
+
+
+async def _save_backup(site: Site) -> int:
+    (file := site.roles.folder / _BACKUP).unlink(missing_ok=True)
+    await site.command("backup", "add", file)
+    return site.objects
+
+
+async def _restore_backup(site: Site) -> int:
+    """The backup becomes a cluster with one member. Both are then deleted, to make room."""
+    config, file, folder = site.roles.config, site.roles.folder / _BACKUP, site.roles.folder / _RESTORED
+    shutil.rmtree(folder, ignore_errors=True)
+    options = "--members", "1", "--cluster-key-file", config.path(config.identity.cluster_key)
+    await site.command("backup", "restore", file, folder, *options)
+    shutil.rmtree(folder)
+    file.unlink()
+    return site.objects
+
+
+async def _renew_mirror(site: Site) -> int:
+    """Mirrors are turned on until one is current. On one drive, only the first member keeps a mirror."""
+
+    async def has_mirror() -> bool:
+        return any(one.mirror is not None and one.mirror.state == "current" for one in await site.members())
+
+    site.roles.configure(replace(site.roles.config, mirror=MirrorConfig(enabled=True)))
+    try:
+        await site.until(has_mirror)
+    finally:
+        site.roles.configure(replace(site.roles.config, mirror=MirrorConfig(enabled=False)))
+    return site.objects
+
+
+async def _expire(site: Site) -> int:
+    """A lifecycle rule scans all objects, and deletes every tenth one. The cost is counted for each scanned object."""
+    target = site.objects - site.objects // 10
+    due = await site.built_objects_left() - target
+
+    async def has_ended() -> bool:
+        return await site.built_objects_left() <= target
+
+    site.start(STEWARD_NAME)
+    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(OLD_DAYS // 2))
+    await site.until(has_ended)
+    return max(1, 10 * due)
+
+
+STEPS: dict[str, Callable[[Site], Awaitable[int]]] = {
+    "replace": _replace_member,
+    "backup": _save_backup,
+    "restore": _restore_backup,
+    "mirror": _renew_mirror,
+    "expire": _expire,
+}
+"""In the order in which they run."""
