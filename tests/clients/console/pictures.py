@@ -1,9 +1,10 @@
-"""Fills a new cluster of four disks, and takes the pictures of docs/console.md. `make pictures` runs it."""
+"""Fills a new cluster of three hosts, and takes the pictures of the README and the manual. `make pictures` runs it."""
 
 import json
+import subprocess
 import sys
 
-from browser import Visitor, chromium
+from browser import DESKTOP, Visitor, chromium
 from walk import signed_in
 
 PAINT = """async ([path, hue]) => {
@@ -21,13 +22,16 @@ PAINT = """async ([path, hue]) => {
 }"""
 
 PLACES = {
-    "overview": ("overview", ":9000"),
     "objects": ("buckets/photos/2026/", "Winter.png"),
     "object": ("buckets/photos/2026/?show=2026/Hills at dawn.png", ", current"),
     "settings": ("settings/photos", "Each object has"),
     "timeline": ("timeline/backups", "release-4.2"),
 }
 """For each picture, its page and a text that appears late."""
+
+HEALTHY = """["Everything works", "Without losing data or stopping", "/mnt/backup"]
+  .every(text => document.body.innerText.includes(text))"""
+"""The console has the first of these texts only while the status has neither a problem nor advice."""
 
 LOADED = "!document.body.innerText.includes('Loading') && [...document.images].every(image => image.complete)"
 
@@ -50,17 +54,37 @@ def fill(visitor: Visitor) -> None:
         visitor.page.evaluate(PAINT, [f"api/rest/buckets/photos/objects/2026/{name}.png", 190 + 17 * number])
 
 
-def main(url: str, folder: str) -> None:
-    """Take all pictures."""
+def take_overview(visitor: Visitor, file: str) -> None:
+    """Take the overview down to its backups, once it shows a healthy cluster.
+
+    On a busy machine the status gives advice on the processors for a while. The page updates itself, so it is checked
+    again after the picture is taken.
+    """
+    visitor.go("overview")
+    visitor.page.reload()  # without this, the content has the outline of the focus
+    while True:
+        visitor.page.wait_for_function(f"() => {HEALTHY} && {LOADED}", timeout=600_000)
+        end = visitor.page.get_by_role("heading", name="Connect a client").bounding_box()["y"]
+        visitor.page.set_viewport_size(DESKTOP | {"height": int(end)})
+        visitor.page.screenshot(path=file)
+        if visitor.page.evaluate(f"() => {HEALTHY}"):
+            break
+    visitor.page.set_viewport_size(DESKTOP)
+
+
+def main(url: str, folder: str, *back_up: str) -> None:
+    """Take all pictures. `back_up` is the command that saves a full backup."""
     with chromium() as browser:
         visitor = signed_in(browser, url)
         fill(visitor)
+        subprocess.run(back_up, check=True)
         for name, (place, text) in PLACES.items():
             visitor.go(place)
             visitor.page.reload(wait_until="networkidle")
             visitor.see(text)
             visitor.page.wait_for_function(f"() => {LOADED}")
             visitor.page.screenshot(path=f"{folder}/{name}.png")
+        take_overview(visitor, f"{folder}/overview.png")
         visitor.go("cluster")
         visitor.press("Drain chunk-4")
         visitor.see("are copied")

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.host.first_start import ROOT_VARIABLES
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
 from tests.api.backup.site import running_site
 from tests.api.served_cluster import served
 from tests.clients.environments import environment
-from tests.driver import Http
-from tests.folders import DISK, short_folder
-from tests.patience import patient
+from tests.driver import NEEDED, TRILITH, Http, Site
+from tests.driver.real import Drive
+from tests.folders import short_folder
+from tests.patience import be_patient, patient
 from tests.polling import block_until
 
 HERE = Path(__file__).parent
@@ -68,33 +68,35 @@ async def test_a_browser_brings_an_object_back_from_a_backup(tmp_path) -> None:
         await site.assert_readable(key)
 
 
+def give_drives(server) -> None:
+    """Give a host a system drive at /srv and three drives below /mnt, which only its own programs see there."""
+    system = server.new_drive("srv", gib=100)
+    drives = [server.new_drive(f"mnt/{name}", gib=500) for name in ("a", "b", "backup")]
+    mounts = drives[0].folder.parent
+    server.drives = [Drive(system.folder / "trilith")]
+    server.enter += ("sh", "-ec", f'mount --bind {system.folder} /srv; mount --rbind {mounts} /mnt; exec "$@"', "sh")
+
+
 @pytest.mark.clients
-@pytest.mark.skipif(os.getuid() != 0, reason="namespaces need root")
+@NEEDED
 def test_the_pictures_of_the_manual_can_be_taken(tmp_path) -> None:
-    """Namespaces give the cluster the usual ports, and names that are the same on each machine."""
+    """Three hosts in namespaces have the usual ports, and addresses and folders that are the same on each machine."""
     python, pictures = environment("console", HERE / "requirements.txt"), os.environ.get("TRILITH_PICTURES", tmp_path)
-    script = """
-        trilith=$1; mount --bind "$2" /srv; shift 2
-        ip link set lo up; hostname store
-        "$trilith" up /srv/trilith --chunkds=4 --apis=1 --detach
-        trap '"$trilith" down /srv/trilith' EXIT
-        "$@"
-    """
-    keys = dict(
-        zip((*ROOT_VARIABLES, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), 2 * ("admin", 40 * "s"), strict=True)
-    )
-    with short_folder(DISK) as folder:
-        line = [
-            "unshare",
-            "--mount",
-            "--net",
-            "--uts",
-            "sh",
-            "-ec",
-            script,
-            "sh",
-            Path(sys.executable).with_name("trilith"),
-        ]
-        line += [folder, python, HERE / "pictures.py", "http://127.0.0.1:9001", pictures]
-        subprocess.run(line, env=os.environ | keys, check=True)
+    folder, layout = "/srv/trilith", ("--disk=/mnt/a", "--disk=/mnt/b", "--apis=1")
+    with Site() as site:
+        first, *others = site.hosts(3)
+        for server in site.servers:
+            give_drives(server)
+        first.run("init", folder, "--address", first.address, *layout)
+        be_patient(first.folder)
+        first.run("up", folder, "--detach")
+        with first.invitation("host", "add", "--count=2", "--dir", folder) as token:
+            for server in others:
+                server.run("join", token, folder, *layout)
+        first.wait_ok()
+        keys = dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), first.root_key(), strict=True))
+        back_up = [*TRILITH, "backup", "add", "/mnt/backup", "--full", "--every=1d", "--keep=7", "--dir", folder]
+        line = [python, HERE / "pictures.py", "http://127.0.0.1:9001", pictures, *back_up]
+        with first.popen(line, env=os.environ | keys) as browser:
+            assert browser.wait() == 0
     assert sorted(os.listdir(pictures)) == sorted(os.listdir(HERE.parents[2] / "docs/images"))
