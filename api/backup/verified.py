@@ -15,6 +15,7 @@ from api.terminal import meter, say
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.restored import OldDisk
+from cluster.local.sudo import readable
 from cluster.sealing import Sealer
 from cluster.text import plural
 from metaraft.backup.backup_file import Manifest, read_manifest, verify
@@ -114,6 +115,13 @@ def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | Non
     if (keys := destination.keys_of(run)) is not None:
         write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
     return file, key_file, verify_backup(file, key_file, destination.progress)
+
+
+def key_file_opens(destination: Destination, run: Run, key_file: Path) -> bool:
+    """Whether a restore with this file alone would have the cluster key that was current at the run."""
+    keys = read_cluster_keys(readable(key_file))
+    alone = Destination(destination.name, destination.store, destination.scratch, keys, progress=destination.progress)
+    return run.cluster_keys[0] in {one.hex() for one in alone.keys}
 
 
 def say_damage(verdict: Verdict) -> None:

@@ -16,7 +16,7 @@ from api.backup.locks import Lock
 from api.backup.mounts import is_beside_data
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
-from api.backup.verified import Verified, fetch_verified, name_loss, say_damage, when
+from api.backup.verified import Verified, fetch_verified, key_file_opens, name_loss, say_damage, when
 from api.backup.verify import report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
 from api.cli.options import config_of, dir_option, json_option, yes_option
@@ -108,12 +108,14 @@ def print_runs(runs: list[Run]) -> None:
 def verify(
     text: str, directory: str | None, key_file: Path | None, run_name: str | None, *, read: bool, as_json: bool
 ) -> Verified:
-    """Verify a run and print the result. Ends the command if anything is missing or damaged."""
+    """Verify a run and print the result. Ends the command if anything is missing or damaged, or if `key_file` lacks
+    the cluster key of the run."""
     with open_backup(text, directory, key_file, reports=True) as destination:
         run = destination.choose(run_name)
         with Lock(destination.store, exclusive=False).held(if_writable=True):
             file, _, found = fetch_verified(destination, run)
             verdict = verify_content(destination, run, file, read=read)
+        is_wrong_key = key_file is not None and not key_file_opens(destination, run, key_file)
     if as_json:
         print_json(verdict)
     else:
@@ -124,7 +126,10 @@ def verify(
         say(f"{name_loss(verdict.lost)}; `{again}` sends again what the cluster still has")
     elif verdict.damaged:
         say(f"all objects can be restored; `{again}` mends these files")
-    if verdict.lost.objects or verdict.damaged:
+    if is_wrong_key:
+        lost = "a restore with that file would lose access keys and encrypted objects"
+        say(f"trilith: NoClusterKey: {shown(str(key_file))} lacks the cluster key of this run, so {lost}")
+    if verdict.lost.objects or verdict.damaged or is_wrong_key:
         sys.exit(CommandExit.INCOMPLETE)
     if not as_json:
         click.echo(

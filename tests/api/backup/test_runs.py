@@ -53,6 +53,17 @@ async def test_replicas_and_stripes_come_back_on_any_number_of_disks(tmp_path, d
         assert await blocking(fill_from, site.config, str(tmp_path)) == Filled()
 
 
+async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_path):
+    write_cluster_keys(wrong := tmp_path / "other.key", ClusterKeys(bytes(range(100, 132))))
+    async with running_site(tmp_path) as site:
+        await site.add()
+        verify = "backup", "verify", tmp_path, "--read", "--cluster-key-file"
+        for cluster in ((), ("--dir", site.base)):  # the running cluster's own key must not hide the mistake
+            done = await blocking(invoke, *verify, wrong, *cluster, code=8)
+            assert ("NoClusterKey" in done.stderr, "verified" in done.stdout) == (True, False)
+            assert "verified" in (await blocking(invoke, *verify, site.base / "cluster.key", *cluster)).stdout
+
+
 async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack(tmp_path):
     async with running_site(tmp_path) as site:
         await site.put(*"abcde")
