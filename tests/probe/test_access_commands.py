@@ -57,7 +57,7 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     )
     assert "app  all on photos" in users
     assert "ann  all in its own account" in users
-    assert len(re.findall(r"^http://\S+$", links, re.MULTILINE)) == 2
+    assert len(re.findall(r"^http://\S+$", links, re.MULTILINE)) == 3
     assert "valid, statements: 1" in policies
     assert "allowed by statement 1 (All) of policy rights of user app" in policies
     assert "denied by statement 1 (Keep) of the bucket policy" in policies

@@ -335,7 +335,7 @@ def _print_quotas(found: dict[str, Any]) -> None:
 
 def _print_access(found: dict[str, Any]) -> None:
     others = found["other_statements"]
-    note = f", and {others} other statements in its policy (`trilith policy show`)" if others else ""
+    note = f", and {plural(others, 'other statement')} in its policy (`trilith policy show`)" if others else ""
     mode, exposures = found["access"], found.get("still_public", ())
     public = "also public" if mode == "public-read" else "still public"
     if exposures and mode != "public-read":
