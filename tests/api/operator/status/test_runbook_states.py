@@ -101,10 +101,11 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         _, *rows, remedy, needed = (await w.run("host", "list"))[1].splitlines()
         assert needed.startswith("do not stop 10.0.0.1, 10.0.0.2: ")
         assert [row.split()[:2] for row in rows] == [["10.0.0.1", "up"], ["10.0.0.2", "up"], ["10.0.0.3", "down"]]
-        assert (rows[2].split()[2:], f"  {remedy}\n" in shown) == (["-", "-", "chunk-3", "meta-3"], True)
+        assert rows[2].split()[2:] == ["-", "-", "chunk-3", "meta-3"]
+        assert f"{remedy.removeprefix('the host 10.0.0.3 is down.')}\n" in shown
         await w.cluster.start("meta-3")
         await w.shows(
-            "degraded", 8, "  chunk-3 is down\n", "where  10.0.0.3:/", "trilith process restart chunk-3 --dir /"
+            "degraded", 8, "  chunk-3 is down. ", "where  10.0.0.3:/", "trilith process restart chunk-3 --dir /"
         )
 
 
