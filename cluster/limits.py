@@ -20,6 +20,9 @@ LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
 """A database above this size and above a quarter of a member's memory takes only contents of up to so many bytes. Such
 a content needs no more room than the rows of a chunk."""
 
+MAP_BYTES_MIN = 1024 * GIB
+"""The LMDB map of a member on a small drive, unless `Limits.map_bytes` is set."""
+
 MAP_PERCENT_MAX = 90
 """The share of a member's LMDB map that its rows may fill. The rest is for deletions, which write pages too."""
 
@@ -114,8 +117,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     direct_read_bytes_max: int = 1024 * GIB  # largest database that an API reads itself
     feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
     scan_rows_max: int = 10_000  # rows scanned by one read call
-    snapshot_bytes_per_s: int | None = None  # None: a lagging member gets its snapshot as fast as commits allow
-    map_bytes: int = 1024 * GIB  # LMDB address space, not disk
+    snapshot_bytes_per_s: int | None = None  # None: a member copies its database as fast as commits allow
+    map_bytes: int | None = None  # LMDB address space, not disk; None: follows the size of the drive
     # Preallocated in a member's database. Fits all commands that are accepted before a full disk is noticed.
     preallocate_bytes: int = 32 * MIB
     free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) a member is short of space
@@ -131,11 +134,6 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # uploads
     part_bytes_min: int = 5 * MIB  # of all parts but the last (S3: Amazon S3 multipart upload limits)
     upload_stragglers_max: int = 4  # per upload: stored chunks whose last replica is still pending
-
-    @property
-    def backup_bytes_per_s(self) -> int:
-        """The rate at which a member copies its database for a backup or a mirror, neither of which is urgent."""
-        return 64 * MIB if self.snapshot_bytes_per_s is None else max(1, self.snapshot_bytes_per_s)
 
     def is_low(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether a disk has less free space than commands that need space must leave."""

@@ -95,13 +95,13 @@ class BulkLoad:
         """Copy the database that has applied most: a follower may have stopped before the last commit."""
         config = self._config
         self._directory.mkdir()
-        with ExitStack() as stack, (self._directory / DATA_FILE).open("wb") as file:
+        with ExitStack() as stack:
             stores = [
                 stack.enter_context(closing(Store.open(store_directory(config, member), cluster_id=config.cluster_id)))
                 for member in config.member
             ]
-            with max(stores, key=lambda store: store.applied).frozen() as frozen:
-                frozen.copy_into(file.fileno())
+            newest = max(stores, key=lambda store: store.applied).directory
+        shutil.copyfile(newest / DATA_FILE, self._directory / DATA_FILE)
 
     @contextmanager
     def transaction(self) -> Iterator[LmdbRows]:

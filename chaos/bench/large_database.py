@@ -9,6 +9,7 @@ Last, commits are timed alone, and while the leader creates and sends snapshots.
 `kill -9`.
 """
 
+import itertools
 import os
 import shutil
 import time
@@ -35,7 +36,7 @@ from metaraft.protocol.messages import SERVICE, MemberStatus, Method, SnapshotPi
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.snapshot.fetch import PIECE_BYTES
+from metaraft.snapshot import batches
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import open_journal, store_directory
@@ -258,10 +259,12 @@ class SnapshotReader:
 
     async def read(self) -> None:
         """Request a snapshot, and read all of it."""
-        snapshot = _decode_snapshot(await self._request(Method.SNAPSHOT_OFFER, SnapshotRequest(1, hash_first=False)))
-        for offset in range(0, snapshot.size, PIECE_BYTES):
-            length = min(PIECE_BYTES, snapshot.size - offset)
-            self.sent += len(await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, offset, length)))
+        snapshot = _decode_snapshot(await self._request(Method.SNAPSHOT_OFFER, SnapshotRequest(1, takes_batches=True)))
+        for number in itertools.count():
+            batch = await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, number, 1))
+            self.sent += len(batch)
+            if msgspec.msgpack.decode(batch, type=batches.Batch).is_last:
+                break
         await self._request(Method.SNAPSHOT_DONE, SnapshotPiece(snapshot.blake3))
 
     async def read_repeatedly(self) -> None:

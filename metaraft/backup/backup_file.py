@@ -1,6 +1,6 @@
 """The backup file: the metadata of a cluster at one index of its log. The file has all that is needed to verify it.
 
-    the database, as LMDB copied it | setup, if any | footer of 4,096 bytes
+    the database, a file of LMDB | setup, if any | footer of 4,096 bytes
 
     setup  = zeros up to a multiple of 4,096 | `cluster.local.setup` | its length u32 | "TRILSETU"
     footer = "TRILSNAP" | format u32 | length u32 | that many bytes of JSON (`Manifest`) | zeros | BLAKE3 of all this
@@ -15,7 +15,6 @@ the manifest, each row against its checksum, and all rows against the set hash.
 
 import os
 import struct
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -33,9 +32,10 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.named_keys import listed_keys
-from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, space_key
+from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, space_key, successor
+from metaraft.snapshot.row_sums import OnBytes, sum_rows
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
-from metaraft.storage.inspect import read_stored, walk_rows
+from metaraft.storage.inspect import hash_bytes, read_stored, wrong_set_hash
 
 FORMAT = 1
 """Version of this format; other versions are refused."""
@@ -49,11 +49,7 @@ _SETUP_END = struct.Struct(">I8s")
 _LMDB_META = struct.Struct("=48xI92xQ")  # the page size and the last page (mdb.c of LMDB 1.0: MDB_meta)
 _HASH_BYTES = 32
 _TEXT_BYTES_MAX = FOOTER_BYTES - _HEAD.size - _HASH_BYTES
-_ROWS_PER_ADVANCE = 10_000
 _PIECE_BYTES = 4 * MIB
-
-type OnBytes = Callable[[int], object]
-"""Called with the number of bytes read since the last call."""
 
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
@@ -174,10 +170,10 @@ def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callabl
         raise _damaged(file, f"its BLAKE3 is {hasher.hexdigest()}, not {manifest.blake3}")
 
 
-def finish(file: Path, snapshot: SnapshotInfo, version: str, advanced: Callable[[], object] = int) -> Manifest:
+def finish(file: Path, snapshot: SnapshotInfo, version: str, on_bytes: OnBytes = int) -> Manifest:
     """Verify the rows of the already hashed snapshot in `file`, append the footer, and sync the file. Blocking. Raises
     the errors of `describe`, and Corrupt (SnapshotDamaged) if the rows end at another entry than the snapshot."""
-    found, _ = describe(file, snapshot.size, version, advanced)
+    found, _ = describe(file, snapshot.size, version, on_bytes)
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
         raise _damaged(file, f"it ends at entry {found.index} of term {found.term}, not at {snapshot.index}")
     manifest = msgspec.structs.replace(found, blake3=snapshot.blake3)
@@ -189,23 +185,16 @@ def finish(file: Path, snapshot: SnapshotInfo, version: str, advanced: Callable[
     return manifest
 
 
-def describe(file: Path, size: int, version: str, advanced: Callable[[], object] = int) -> tuple[Manifest, Contents]:
-    """Verify the rows of the database in the first `size` bytes of a file, and call `advanced` now and then. The
+def describe(file: Path, size: int, version: str, on_bytes: OnBytes = int) -> tuple[Manifest, Contents]:
+    """Verify the rows of the database in the first `size` bytes of a file, and report their share of the file. The
     manifest has no BLAKE3 yet. Blocking. Raises Corrupt (RowRot, StoreRot, SetHashWrong), Refused (WrongStore)."""
-    kinds: Counter[int] = Counter()
-    access_keys: list[AccessKey] = []
-
-    def visit(kind: int, value: bytes) -> None:
-        kinds[kind] += 1
-        if kinds[kind] % _ROWS_PER_ADVANCE == 1:
-            advanced()
-        if kind == Kind.ACCESS_KEY:
-            access_keys.append(_decode_key(value))
-
+    sums, keys = sum_rows(file, on_bytes), bytes([Kind.ACCESS_KEY])
     with open_snapshot(file) as txn:
         rows = LmdbReader(txn)
         stored = read_stored(rows, file)
-        walked = walk_rows(txn, visit)
+        if (found := hash_bytes(sums.set_hash)) != stored.set_hash:
+            raise wrong_set_hash(stored.index, found, stored.set_hash)
+        access_keys = tuple(_decode_key(value) for _, value in rows.scan(keys, successor(keys)))
         disks = tuple(disks_of(rows))
         named_keys = tuple(one.needed for one in listed_keys(rows) if one.needed is not None)
         state = _decode_state(_get(rows, STATE_KEY))
@@ -218,22 +207,24 @@ def describe(file: Path, size: int, version: str, advanced: Callable[[], object]
         state_time_ms=state.state_time_ms,
         level=state.level,
         schema=SCHEMA,
-        set_hash=walked.set_hash,
-        rows=walked.rows,
+        set_hash=found.hex(),
+        rows=sum(sums.kinds.values()),
         size=size,
         blake3="",
         version=version,
     )
-    names = {Kind(kind).name.lower(): count for kind, count in sorted(kinds.items())}
-    return manifest, Contents(names, disks, tuple(access_keys), named_keys)
+    names = {Kind(kind).name.lower(): count for kind, count in sorted(sums.kinds.items())}
+    return manifest, Contents(names, disks, access_keys, named_keys)
 
 
-def verify(file: Path, on_bytes: OnBytes = lambda _count: None) -> tuple[Manifest, Contents]:
-    """Verify every byte of a file and every row in it. Blocking. Raises Refused (NotASnapshot, SnapshotFormat), Corrupt
-    (SnapshotDamaged, RowRot, StoreRot, SetHashWrong), OSError."""
+def verify(file: Path, on_bytes: OnBytes = int, before_rows: Callable[[], object] = int) -> tuple[Manifest, Contents]:
+    """Verify every byte of a file and then every row in it; `on_bytes` counts the file's size in both steps. Blocking.
+    Raises Refused (NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged, RowRot, StoreRot, SetHashWrong), OSError.
+    """
     manifest = read_manifest(file)
     check_bytes(file, manifest, on_bytes, lambda _piece: None)
-    found, contents = describe(file, manifest.size, manifest.version)
+    before_rows()
+    found, contents = describe(file, manifest.size, manifest.version, on_bytes)
     if msgspec.structs.replace(found, blake3=manifest.blake3) != manifest:
         raise _damaged(file, "its rows do not match its manifest")
     return manifest, contents

@@ -6,17 +6,17 @@ The stream begins with records of eight bytes, at most one a second. Each record
 so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a `SnapshotInfo`,
 the `SnapshotInfo`, and the snapshot.
 
-* A member creates only one backup at a time. The snapshot contains the entries that are applied at that moment. A
+* A member creates only one backup at a time. The snapshot contains the entries that are applied at its end. A
   member that has not applied `at_least` refuses the request.
 * The file is in the member's own folder, or in a temporary folder if that drive is full or read-only. It is unlinked
   before its first byte is sent, so it disappears when the transfer ends for any reason.
 * If the client disconnects, the member stops creating the snapshot.
-* Writing and sending are each throttled to `limits.backup_bytes_per_s`.
+* Writing and sending both yield to commits (`metaraft.snapshot.copier`).
 """
 
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -26,14 +26,15 @@ import trio
 from blake3 import blake3
 
 from cluster.config import Config
-from cluster.errors import TrilithError, Unavailable
+from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
+from cluster.tasks import first_error, in_thread
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import decode_backup_request
-from metaraft.snapshot.snapshot_file import SnapshotInfo, create_in_thread, require_room, roomy_folder, run_beside
-from metaraft.storage.database import Store
+from metaraft.snapshot.copier import Copier
+from metaraft.snapshot.snapshot_file import ROOM_FACTOR, SnapshotInfo, require_room, roomy_folder, run_beside
 from metaraft.storage.inspect import Stored
 from metaraft.storage.preview import Preview
 
@@ -53,21 +54,21 @@ class Backups:
     """The snapshots that one member creates for operators."""
 
     def __init__(
-        self, store: Store | Preview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
+        self, source: Copier | Preview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
     ) -> None:
         self._callers = callers
-        self._store = store
+        self._source = source
+        self._store = source.store if isinstance(source, Copier) else source
         self._folders = folder, Path(config.base)
         self._file = folder / BACKUP_FILE
         self._name = name
-        self._bytes_per_s = config.limits.backup_bytes_per_s
         self._sending = False
-        if isinstance(store, Store):
+        if isinstance(source, Copier):
             self._file.unlink(missing_ok=True)
 
     async def send(self, request: Request, stream: TransferStream) -> None:
         """Create a snapshot and send it. Raises Refused (NotAnOperator, BadQuery), Unavailable (NotThereYet,
-        CopyUnderWay, NoRoom, CopyFailed: an error of the disk, such as no space), Corrupt (StoreRot)."""
+        CopyUnderWay, NoRoom, CopyFailed: an error of the disk, such as no space), and as `Copy.write`."""
         self._callers.refuse_but_operators(request)
         _log.info("copy_asked", by=request.peer.name)  # before any of it is sent
         ask = request.decoded(decode_backup_request, "BadQuery")
@@ -92,44 +93,70 @@ class Backups:
         _log.info("copy_sent", to=request.peer.name, index=snapshot.index, bytes=snapshot.size)
 
     def _folder(self) -> AbstractContextManager[str | Path]:
-        store = self._store
-        folder = roomy_folder(*self._folders, store.facts().used_bytes if isinstance(store, Store) else store.size)
+        folder = roomy_folder(*self._folders, self._size())
         if folder == self._folders[0]:
             return nullcontext(folder)
         import tempfile  # a member at rest does not need it
 
         return tempfile.TemporaryDirectory(prefix="trilith-snapshot-", dir=folder)
 
+    def _size(self) -> int:
+        """The size for `require_room`. A preview needs room for two copies, and no margin."""
+        source = self._source
+        return int(2 * source.size / ROOM_FACTOR) if isinstance(source, Preview) else source.store.tree_bytes
+
     async def _copy_and_send(self, stream: TransferStream) -> SnapshotInfo:
+        source, file = self._source, self._file
         try:
             await stream.send_response(b"")
-            snapshot = await self._copy(stream)
-            descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                self._file.unlink()
-                await _send(stream, snapshot, descriptor, self._bytes_per_s)
-            finally:
-                await _release(partial(os.close, descriptor))
+            await in_thread(require_room, file.parent, self._size())
+            if isinstance(source, Preview):
+                snapshot = await self._create(stream, partial(in_thread, _create_from_preview, source.copier(), file))
+                await self._send(stream, snapshot)
+                return snapshot
+            with source.begin("a backup") as copy:
+                await in_thread(file.touch, 0o600)
+                snapshot = await self._create(stream, partial(copy.write, file))
+                await self._send(stream, snapshot, copy.begin_step("send", snapshot.size))
+            return snapshot
         finally:
-            await _release(partial(self._file.unlink, missing_ok=True))
-        return snapshot
+            await _release(partial(file.unlink, missing_ok=True))
 
-    async def _copy(self, stream: TransferStream) -> SnapshotInfo:
-        """Create the snapshot and report progress. Raises Unavailable (CopyStopped) if the client disconnects."""
+    async def _create(self, stream: TransferStream, create: Callable[[], Awaitable[SnapshotInfo]]) -> SnapshotInfo:
+        """Create the snapshot and report progress. Raises the stream's error if the client disconnects."""
 
         async def report() -> None:
-            try:
-                while True:
-                    await trio.sleep(PROGRESS_S)
-                    await stream.send_raw(RECORD.pack(_size(self._file)))
-            except TrilithError as error:
-                _log.info("client_disconnected", code=error.code, reason=error.message)
+            while True:
+                await trio.sleep(PROGRESS_S)
+                await stream.send_raw(RECORD.pack(_size(self._file)))
 
-        if isinstance(self._store, Preview):
-            require_room(self._file.parent, self._store.size)
-            create = partial(_create_from_preview, self._store.copier(), self._file)
-            return await run_beside(report, partial(trio.to_thread.run_sync, create))
-        return await create_in_thread(self._store, self._file, bytes_per_s=self._bytes_per_s, meanwhile=report)
+        try:
+            return await run_beside(report, create)
+        except ExceptionGroup as errors:  # of the report
+            raise first_error(errors) from None
+
+    async def _send(
+        self,
+        stream: TransferStream,
+        snapshot: SnapshotInfo,
+        on_bytes: Callable[[int], object] = int,
+    ) -> None:
+        descriptor, encoded = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC), _encode(snapshot)
+        try:
+            self._file.unlink()
+            await stream.send_raw(RECORD.pack(COPIED) + RECORD.pack(len(encoded)) + encoded)
+            offset = 0
+            while offset < snapshot.size:
+                began = trio.current_time()
+                piece = await in_thread(os.pread, descriptor, min(snapshot.size - offset, _PIECE_BYTES), offset)
+                assert piece, "the file is as long as it was when it was written"
+                await stream.send_raw(piece)
+                offset += len(piece)
+                on_bytes(len(piece))
+                if isinstance(self._source, Copier):
+                    await self._source.rest(began, len(piece))
+        finally:
+            await _release(partial(os.close, descriptor))
 
 
 def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> SnapshotInfo:
@@ -139,18 +166,6 @@ def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> Snapshot
             hasher.update(piece)
         size = opened.tell()
     return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), size, hasher.hexdigest())
-
-
-async def _send(stream: TransferStream, snapshot: SnapshotInfo, descriptor: int, bytes_per_s: int) -> None:
-    encoded = _encode(snapshot)
-    await stream.send_raw(RECORD.pack(COPIED) + RECORD.pack(len(encoded)) + encoded)
-    left, offset, began = snapshot.size, 0, trio.current_time()
-    while left:
-        piece = await trio.to_thread.run_sync(os.pread, descriptor, min(left, _PIECE_BYTES), offset)
-        assert piece, "the file is as long as it was when it was written"
-        await stream.send_raw(piece)
-        offset, left = offset + len(piece), left - len(piece)
-        await trio.sleep_until(began + offset / max(1, bytes_per_s))
 
 
 async def _release(release: Callable[[], None]) -> None:

@@ -64,7 +64,7 @@ class Watcher:
         """A step begins. `total` is its number of bytes, if that is known."""
 
     def moved(self, count: int) -> None:
-        """The current step has advanced by `count` bytes. A step that does not count bytes passes 0."""
+        """The current step has advanced by `count` bytes."""
 
     def passed_over(self, member: str, error: TrilithError) -> None:
         """A member could not send a snapshot."""
@@ -187,8 +187,8 @@ class _Save:
         """Verify the received rows, append the footer, and verify the whole backup file by reading it back."""
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
             raise damaged(self.partial, f"it ends at entry {snapshot.index} of cluster {snapshot.cluster_id}")
-        self.watcher.step("checking rows", None)
-        manifest = finish(self.partial, snapshot, __version__, lambda: self.watcher.moved(0))
+        self.watcher.step("checking rows", snapshot.size)
+        manifest = finish(self.partial, snapshot, __version__, self.watcher.moved)
         self.watcher.step("verifying", manifest.size)
         if read_manifest(self.partial) != manifest:
             raise damaged(self.partial, "its footer is not what was written")

@@ -2,7 +2,7 @@
 
 * No request waits for a mirror, and no error of a data drive ends the member. Each drive and each mirror has a task of
   its own, so a drive that hangs delays no other.
-* While a new base is written, which may take hours, both the old mirror and the new one get all entries.
+* While a new base is written and verified, which may take hours, the old mirror gets all entries.
 * Mirrors are removed only once this member has a current one, or is to have none.
 * If all members are on this host and it has no other drive, the first member keeps a mirror on its own drive, for
   `metaraft.mending`. That mirror alone is removed before its renewal if the drive has no room for both.
@@ -31,22 +31,21 @@ from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.tasks import move_on_after_running
 from metaraft.journal.journal import Journal
-from metaraft.mirror.database_copy import copy_database
-from metaraft.mirror.drive import REMOVAL_S, Drive, device_of
+from metaraft.mirror.drive import HANG_S, REMOVAL_S, Drive, device_of
 from metaraft.mirror.newer_state import NewerState
 from metaraft.mirror.placement import Place, choose
 from metaraft.mirror.reader import BASE, Mirror
 from metaraft.mirror.verification import child_turn, verify, verify_in_child
-from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, create, read_stored
+from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, begin_entries, create_base, read_stored
 from metaraft.protocol.addresses import local_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
 from metaraft.raft.history import Landmark, contradict, landmark_of
 from metaraft.raft.log import Entry
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.pause import is_paused
-from metaraft.snapshot.snapshot_file import ROOM_FACTOR
+from metaraft.snapshot.copier import THREAD_BYTES_MAX, Copier, Copy
+from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.applier import failing_disk
-from metaraft.storage.database import Store
 
 INTERVAL_S = 1.0
 """Interval of writes and of decisions."""
@@ -65,6 +64,9 @@ ERASED_COPIES = 100
 """After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen).
 The rows keep the results of commands, which may name what was erased, for less than the minimum."""
 
+USUAL_BYTES_PER_S = 64 * MIB
+"""The speed of a copy that this wait assumes, unless `limits.snapshot_bytes_per_s` is set (chosen)."""
+
 CONTINUE_FAILURES_MAX = 3
 """After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
 
@@ -72,8 +74,8 @@ SPARE_SEGMENTS, SPARE_SHARE = 4, 16
 """On the member's own drive, where a new base competes with requests, a small base waits for as many entries as so many
 segments of the journal have. Old entries may take a sixteenth of the free space (both chosen)."""
 
-THREAD_BYTES_MAX = 2 * MIB
-"""Verifying such a base takes less time than starting a process for it (chosen)."""
+ROOM_FACTOR = 2
+"""A new mirror needs this multiple of the database's size free, because its entries grow as large as its base."""
 
 STOP_S = 5.0
 """How long a stop waits for the drive: half of the default `shutdown_s`."""
@@ -97,7 +99,7 @@ class MirrorKeeper:
         config: Config,
         node: MemberConfig,
         journal: Journal,
-        store: Store,
+        copier: Copier,
         *,
         commit: Callable[[], int],
         has_quorum: Callable[[], bool],
@@ -106,7 +108,8 @@ class MirrorKeeper:
         self._config = config
         self._slot = node.slot
         self._journal = journal
-        self._store = store
+        self._copier = copier
+        self._store = copier.store
         self._commit = commit
         self._has_quorum = has_quorum
         self._folder = config.path(node.directory)
@@ -149,7 +152,8 @@ class MirrorKeeper:
         """The log from this entry on spares a new base."""
         if self._stamp is None or self._unread:
             return 0
-        return min((writer.end.last_index for writer in self._writers), default=self._journal.last_index)
+        bases = [copy.index for copy in self._copier.copies if copy.purpose == "a mirror" and copy.step == "copy"]
+        return min([*bases, *(writer.end.last_index for writer in self._writers)], default=self._journal.last_index)
 
     def kept_for_copies(self, free_bytes: int, bytes_max: int) -> int:
         """The index to keep the log from for a program that copies the volume. It may read the journal long after the
@@ -360,7 +364,7 @@ class MirrorKeeper:
         return frozenset(one.slot for one in drive.folders if one.cluster_id == self._config.cluster_id)
 
     def _reason_to_renew(self, mirror: Writer) -> str:
-        copy_s = mirror.base_bytes / self._config.limits.backup_bytes_per_s
+        copy_s = mirror.base_bytes / (self._config.limits.snapshot_bytes_per_s or USUAL_BYTES_PER_S)
         wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
         if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
             return "erased"
@@ -386,17 +390,23 @@ class MirrorKeeper:
         began, mirror = trio.current_time(), None
         _log.info("mirror_base_started", disk=drive.name, reason=reason)
         try:
-            with scope:
-                with self._store.frozen() as frozen:
-                    term = self._journal.term_at(index := frozen.stored.index) or 0
-                    stored = await drive.call(create, folder, self._journal.incarnation, index, term, frozen.size)
-                    self._start(mirror := Writer(drive, folder, stored, self._journal))
-                    snapshot = await copy_database(frozen, drive, folder.path / BASE, self._config.limits)
+            with scope, self._copier.begin("a mirror") as copy:
+                first_index = copy.index
+                snapshot = await self._copy_base(copy, drive, folder)
+                place = self._journal.incarnation, snapshot.index, self._journal.term_at(snapshot.index) or 0
+                stored = await drive.call(begin_entries, folder, *place, snapshot.size)
+                self._start(mirror := Writer(drive, folder, stored, self._journal))
+                on_bytes = copy.begin_step("check", snapshot.size)
                 if self._is_shared(drive) and snapshot.size <= THREAD_BYTES_MAX:
                     await drive.call(verify, Mirror.of(folder), snapshot)
                 else:
                     async with child_turn(self._config):
-                        await verify_in_child(Mirror.of(folder), snapshot)
+                        await verify_in_child(Mirror.of(folder), snapshot, on_bytes)
+                if (old := self._current) is not None and copy.has_changes:
+                    with suppress(TrilithError, OSError):  # its own task meets the error too
+                        await old.catch_up(self._commit(), self._setup)
+                if copy.has_changes and (old is None or old.may_erase(first_index, snapshot.index)):
+                    await mirror.note(erased_s=time.time())  # free pages of the base may have what was erased
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
                 await self._publish(mirror)
@@ -411,6 +421,13 @@ class MirrorKeeper:
             self._drop(mirror)
         self._job = None
         self._wake_drives()
+
+    async def _copy_base(self, copy: Copy, drive: Drive, folder: MirrorFolder) -> SnapshotInfo:
+        await drive.call(create_base, folder)
+        if self._is_shared(drive) and self._store.tree_bytes <= THREAD_BYTES_MAX:
+            return await copy.write(folder.path / BASE)
+        async with child_turn(self._config):
+            return await copy.write(folder.path / BASE, hang_s=HANG_S)
 
     async def _publish(self, mirror: Writer) -> None:
         self._scrub_scope.cancel()

@@ -27,24 +27,26 @@ from cluster.memory import memory_budget
 from metaraft.backup import backup_file
 from metaraft.mirror.drive import reason_of
 from metaraft.mirror.reader import Mirror
+from metaraft.snapshot.row_sums import OnBytes
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from trilith import __version__
 
 _EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
+_TICK = b"\0"  # what the child writes for each MiB of progress
 _NICENESS = 10
 _CHILD_BYTES = 24 * MIB
 _TURN_S = 60.0  # the drive of another member's mirror may hang
 _TURN_CHECK_S = 0.2
 
 
-def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
-    """Verify each byte, row and entry. `snapshot` describes a new base, which gets its footer here. Blocking. Raises
-    Corrupt (MirrorDamaged)."""
+def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
+    """Verify each byte, row and entry. `snapshot` describes a new base, which gets its footer here; `on_bytes` follows
+    the check of its rows. Blocking. Raises Corrupt (MirrorDamaged)."""
     try:
         if snapshot is None:
             backup_file.verify(mirror.base)
         else:
-            manifest = backup_file.finish(mirror.base, snapshot, __version__)
+            manifest = backup_file.finish(mirror.base, snapshot, __version__, on_bytes)
             backup_file.check_bytes(mirror.base, manifest, lambda _count: None, lambda _piece: None)
         deque(mirror.entries(), maxlen=0)
         if (packed := mirror.setup()) and unpack_setup(packed) is None:
@@ -66,7 +68,7 @@ async def child_turn(config: Config) -> AsyncIterator[None]:
         yield
 
 
-async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None) -> None:
+async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
     """As `verify`. Raises also Unavailable (NotVerified), OSError."""
     request = msgspec.json.encode((mirror.cluster_id, mirror.slot, snapshot))
     command = [sys.executable, "-P", "-m", __name__, str(mirror.folder), request.decode()]
@@ -74,7 +76,11 @@ async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None) 
     assert child.stdio is not None, "it has both pipes"
     try:
         async with child.stdio:
-            reason = b"".join([piece async for piece in child.stdio]).decode(errors="replace")
+            output = b""
+            async for piece in child.stdio:
+                on_bytes(MIB * piece.count(_TICK))
+                output += piece.replace(_TICK, b"")
+            reason = output.decode(errors="replace")
             code = await child.wait()
     finally:
         child.kill()
@@ -95,8 +101,15 @@ def _main(folder: str, request: str) -> int:
     cluster_id, slot, snapshot = msgspec.json.decode(request, type=tuple[str, int, SnapshotInfo | None])
     threading.Thread(target=_end_with_member, daemon=True).start()
     os.nice(_NICENESS)
+    done = 0
+
+    def tick(count: int) -> None:
+        nonlocal done
+        before, done = done, done + count
+        os.write(1, _TICK * (done // MIB - before // MIB))
+
     try:
-        verify(Mirror(Path(folder), cluster_id, slot), snapshot)
+        verify(Mirror(Path(folder), cluster_id, slot), snapshot, tick)
     except Corrupt as error:
         sys.stdout.write(error.message)
         return RoleExit.DISK

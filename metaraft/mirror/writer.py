@@ -66,13 +66,18 @@ class Stored(NamedTuple):
     offset: int
 
 
-def create(folder: MirrorFolder, incarnation: str, index: int, term: int, base_bytes: int) -> Stored:
-    """Begin a mirror whose entries follow the entry `index`, with a gap for its base. Blocking. Raises OSError."""
+def create_base(folder: MirrorFolder) -> None:
+    """Begin a mirror with an empty file for its base. Blocking. Raises OSError."""
     folder.path.parent.mkdir(mode=0o700, exist_ok=True)
     sync_directory(folder.disk)
     folder.path.mkdir(mode=0o700)
-    header = Header(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
     (folder.path / BASE).touch(0o600)
+
+
+def begin_entries(folder: MirrorFolder, incarnation: str, index: int, term: int, base_bytes: int) -> Stored:
+    """Begin the entries that follow the entry `index`, after the base and a gap for its footer. Blocking. Raises
+    OSError."""
+    header = Header(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
     write_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode(), appends=False)
     return Stored(header, End(HEADER_BYTES, index, term), Notes(), base_bytes, offset)
 
@@ -111,6 +116,7 @@ class Writer:
         self.current_at = trio.current_time()
         """The mirror has all changes that were committed by then."""
         self.is_sealed = False
+        self._erased_to = self.end.last_index  # no later entry that was taken erases something
         self._journal = journal
         self._pending: list[Entry] = []
         self._pending_bytes = 0
@@ -130,6 +136,10 @@ class Writer:
         """The age of the oldest change that the mirror may lack."""
         is_current = self._taken >= commit and self._effect is Effect.ROUTINE
         return 0.0 if is_current else trio.current_time() - self.current_at
+
+    def may_erase(self, first: int, last: int) -> bool:
+        """Whether an entry after `first` and up to `last` may have erased something."""
+        return self._erased_to > first or self._taken < last
 
     async def cut_torn_end(self) -> None:
         await self.drive.call(_cut, self._file, self.offset + self.end.size)
@@ -188,7 +198,9 @@ class Writer:
             raise Unavailable("EntriesMissing", f"the drive of {self.drive.folder} is too slow for the log") from error
         self._pending += entries
         self._pending_bytes += sum([RECORD_BYTES + len(entry.data) for entry in entries])
-        self._effect = max(self._effect, *[effect_of(entry.data) for entry in entries])
+        if (effect := max([effect_of(entry.data) for entry in entries])) is Effect.ERASES:
+            self._erased_to = self._taken
+        self._effect = max(self._effect, effect)
 
     async def _write(self, closing: RecordKind) -> None:
         if self._effect is Effect.ERASES and self.notes.erased_s is None:

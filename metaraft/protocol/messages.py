@@ -28,6 +28,10 @@ QUERY_BYTES_MAX = 256 * 1024
 UNHASHED = "unhashed-"
 """An offer whose `blake3` begins with this has only a name there. The BLAKE3 is the piece after the last byte."""
 
+IN_BATCHES = "batches-"
+"""An offer whose `blake3` begins with this has only a name there, and its other fields describe the source at the start
+of the copy. Each piece is a `metaraft.snapshot.batches.Batch`, and its `offset` is its number."""
+
 
 class HashPoint(msgspec.Struct, frozen=True, array_like=True):
     """The set hash of all rows after applying an entry."""
@@ -166,7 +170,8 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     incarnation, and whether its preallocated space is used up (`metaraft.journal.preallocation`).
 
     `log_bytes` counts only the log that the member cannot cut. `short_of_map` says that the space which it lacks is in
-    its LMDB map. A member that `is_behind` has much of its log yet to apply.
+    its LMDB map. A member that `is_behind` has much of its log yet to apply. One that `is_copying` makes a copy of its
+    database.
     """
 
     log_bytes: int
@@ -178,19 +183,22 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     room_used_up: bool = False
     short_of_map: bool = False
     is_behind: bool = False
+    is_copying: bool = False
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
     """Body of SNAPSHOT_OFFER: requests a snapshot that goes beyond the entry `last_index`.
 
-    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender hashes the snapshot. Without
-    `hash_first` the offer may be `UNHASHED`. `refused` is the `blake3` of the last offer, if that snapshot failed
-    verification. The requester repeats `refused` until the sender has received it, which then creates a new snapshot.
+    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender prepares the snapshot. With
+    `takes_batches` the offer may be `IN_BATCHES`. Without `hash_first` the offer of an earlier release may be
+    `UNHASHED`. `refused` is the `blake3` of the last offer, if that snapshot failed verification. The requester repeats
+    `refused` until the sender has received it, which then creates a new snapshot.
     """
 
     last_index: int
     refused: str = ""
     hash_first: bool = True
+    takes_batches: bool = False
 
 
 class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True):
@@ -328,7 +336,8 @@ class CatchUp(msgspec.Struct, frozen=True):
     """How a member that lags catches up. It has yet to apply `entries`.
 
     In the `step` "log" it gets and applies them. In the step "copy" it has `bytes_done` of the `bytes_total` of a
-    snapshot from the slot `source`, which it verifies in the step "check". `failure` says why the last snapshot failed.
+    snapshot from the slot `source`, and in the step "check" it has verified so many. `failure` says why the last
+    snapshot failed.
     """
 
     step: Literal["log", "copy", "check"]
@@ -343,14 +352,30 @@ class CatchUp(msgspec.Struct, frozen=True):
         source, size = names.get(self.source, "another member"), human_bytes(self.bytes_total)
         if self.step == "log":
             return f"{member} is catching up from the log, and has {self.entries:,} entries left"
+        percent = 100 * self.bytes_done // max(1, self.bytes_total)
         if self.step == "check":
-            what = f"is verifying the {size} of metadata that it has copied from {source}"
+            what = f"is verifying the {size} of metadata that it has copied from {source}, and is at {percent} %"
         elif self.bytes_total:
-            percent = 100 * self.bytes_done // self.bytes_total
             what = f"is copying the metadata from {source}, and has {percent} % of {size}"
         else:
             what = "is waiting for a copy of the metadata"
         return f"{member} {what}{self.failure and '; the last attempt failed: '}{self.failure}"
+
+
+type CopyPurpose = Literal["another member", "a backup", "a mirror", "a compaction"]
+
+
+class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
+    """A copy that a member makes of its database, and how much of its present step is done."""
+
+    purpose: CopyPurpose
+    step: Literal["copy", "check", "send"]
+    percent: int
+
+    def describe(self, member: str) -> str:
+        """The state as a sentence."""
+        verb = {"copy": "making", "check": "verifying", "send": "sending"}[self.step]
+        return f"{member} is {verb} a copy of the metadata for {self.purpose}, and is at {self.percent} %"
 
 
 class LogEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -428,6 +453,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """The slots that had another history than this member when it last heard of them."""
     is_set_back: bool = False
     """Whether the member has lost entries that it had acknowledged, and has not got them again."""
+    copies: tuple[CopyProgress, ...] = ()
 
 
 encode = msgspec.msgpack.Encoder().encode

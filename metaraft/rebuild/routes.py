@@ -44,7 +44,7 @@ def furthest(spans: Sequence[EntrySpan], start: LogPosition) -> Route:
     return Route(start, (), start)
 
 
-def copy_rows(file: Path, folder: Path, map_bytes: int) -> None:
+def copy_rows(file: Path, folder: Path, map_bytes: int | None) -> None:
     """Create a database in a new folder. Raises Corrupt, OSError; a damaged file may also crash the process."""
     folder.mkdir(mode=0o700)
     with open_snapshot(file) as source, closing(open_environment(folder, map_bytes, create=True)) as target:

@@ -14,7 +14,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from cluster.errors import Corrupt
-from cluster.limits import MIB, Limits
+from cluster.limits import MAP_BYTES_MIN, MIB, Limits
 from metaraft.backup.backup_file import Manifest, encode_setup, finish
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE
@@ -87,7 +87,7 @@ def _drop_unreadable(sources: Sequence[MetadataSource]) -> int:
 
 
 def _replay(source: MetadataSource, route: Route, setup: bytes, work: Path) -> Manifest:
-    limits = Limits(map_bytes=max(Limits().map_bytes, 2 * source.database.stat().st_size))
+    limits = Limits(map_bytes=max(MAP_BYTES_MIN, 2 * source.database.stat().st_size))
     copy_rows(source.database, work, limits.map_bytes)
     with closing(Store.open(work, cluster_id=source.cluster_id, limits=limits)) as store:
         apply_all(store, entries_of(route))

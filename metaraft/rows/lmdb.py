@@ -9,15 +9,15 @@ Rules:
 import contextlib
 import errno
 import os
+import shutil
 from collections.abc import Iterator
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import lmdb
 
 from cluster.errors import Corrupt, Refused
-from cluster.limits import GIB
+from cluster.limits import GIB, MAP_BYTES_MIN
 from cluster.machine import memory_bytes
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
 
@@ -28,8 +28,11 @@ LMDB_MAJOR = 1
 
 DATA_FILE = "data.mdb"
 
-_MAP_BYTES_MIN = GIB
+_ADDRESS_BYTES_MIN = GIB
 """Smallest address space that is worth opening a growing database with (chosen)."""
+
+_MAP_BYTES_MAX = 16 * 1024 * GIB
+"""Largest automatic map: `metaraft.rows.tree` reads page numbers of 32 bits."""
 
 _READERS_MAX = 8192
 """Read transactions of all processes of a host. Each that is used takes 64 bytes of the lock table."""
@@ -82,15 +85,19 @@ def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
 
 
 def open_environment(
-    directory: Path, map_bytes: int, *, create: bool, readahead: bool = True, through: Path | None = None
+    directory: Path, map_bytes: int | None, *, create: bool, readahead: bool = True, through: Path | None = None
 ) -> lmdb.Environment:
     """Open a database for writing, with as much address space as is available, up to `map_bytes`. LMDB opens the
     files `through` another folder, if given (`metaraft.rows.lock_table`). Otherwise the database is a private draft
     without a lock file, whose map would raise SIGBUS on a full drive. A draft may have only one transaction at a time.
 
+    Without `map_bytes` the map has twice the size of the drive, so that it also outlasts an enlargement of the drive.
     On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
     (NoAddressSpace), Corrupt, OSError.
     """
+    if map_bytes is None:
+        drive_bytes = shutil.disk_usage(directory if directory.exists() else directory.parent).total
+        map_bytes = min(max(MAP_BYTES_MIN, 2 * drive_bytes // GIB * GIB), _MAP_BYTES_MAX)
     size = map_bytes
     while True:
         try:
@@ -110,13 +117,13 @@ def open_environment(
         except OSError as error:
             if error.errno != errno.ENOMEM:
                 raise
-            if size <= _MAP_BYTES_MIN:
+            if size <= _ADDRESS_BYTES_MIN:
                 message = (
                     f"{directory}: this process has less than {size} bytes of address space left for its database"
                     f" (`ulimit -v`; limits.map_bytes is {map_bytes})"
                 )
                 raise Refused("NoAddressSpace", message, limit={"map_bytes": map_bytes}) from error
-            size = max(_MAP_BYTES_MIN, size // 2)
+            size = max(_ADDRESS_BYTES_MIN, size // 2)
 
 
 def cached_bytes_max() -> int:
@@ -152,18 +159,16 @@ def tree_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
 
 
-def checked_rows(
-    txn: _Transaction, place: bytes = b"", *, part: int = 0, parts: int = 1
-) -> Iterator[tuple[bytes, bytes, bytes]]:
+def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield every row from the key `place` on, as (key, stored bytes, value). Raises Corrupt (RowRot, StoreRot).
 
     Each row is also looked up by its key. The lookup detects damage that a scan misses: a damaged page higher in the
-    tree can hide a row from lookups. With several `parts` the rows are dealt out in turn, and only one `part` is read.
+    tree can hide a row from lookups.
     """
     cursor = txn.cursor()
     if not cursor.set_range(place):
         return
-    for key, stored in islice(cursor, part, None, parts):
+    for key, stored in cursor:
         value = unseal(key, stored)
         if txn.get(key) != stored:
             raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")

@@ -23,7 +23,7 @@ import ctypes
 import struct
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import lmdb
@@ -70,7 +70,7 @@ class Tree:
         self.env, facts = env, env.info()
         self.page_bytes, self.address = env.stat()["psize"], facts["map_addr"]
         self._map = memoryview((ctypes.c_char * facts["map_size"]).from_address(self.address)).cast("B")
-        self.words = self._map.cast("H")
+        self.words = self._map[: len(self._map) & ~1].cast("H")  # the file of a mirror may have any size
         self._branches: dict[int, _Branch] = {}  # by their number
         with env.begin(buffers=True) as txn:  # LMDB reports an address from the file's header, unless that is zero
             if (cursor := txn.cursor()).first():
@@ -108,9 +108,7 @@ class Tree:
         (depth, number, last_page), low, high = root, b"", END
         ranges = [(low, high)]
         for _ in range(depth - 1):
-            page = self._page(number, last_page)
-            version, known = (HEADER.unpack_from(page), crc32c(page)), self._branches.get(number)
-            _, keys, children = known if known and known[0] == version else self._parse(bytes(page), number, version)
+            _, keys, children = self._branch(number, last_page)
             after = bisect(keys, key, 1)
             low, high, number = max(low, keys[after - 1]), min(high, keys[after]), children[after - 1]
             ranges.append((low, high))
@@ -119,6 +117,33 @@ class Tree:
         if first < low or last >= high:
             raise _damaged(number, "has the rows of another page")
         return ranges
+
+    def leaves(self, root: Root, start: bytes) -> Iterator[tuple[bytes, int]]:
+        """Yield the lowest possible key and the number of each leaf, from the leaf for `start` on. Only branch pages
+        are read. Raises Corrupt (StoreRot) if one of them breaks a rule."""
+
+        def below(low: bytes, number: int, depth: int) -> Iterator[tuple[bytes, int]]:
+            if depth == 1:
+                yield low, number
+                return
+            _, keys, children = self._branch(number, root[2])
+            for at in range(bisect_right(keys, start, 1) - 1, len(children)):
+                yield from below(max(low, keys[at]), children[at], depth - 1)
+
+        return below(b"", root[1], root[0])
+
+    def far_pages(self, root: Root, leaf: int) -> Iterator[int]:
+        """Yield the pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the leaf breaks a rule."""
+        for at in _pointers(page := bytes(self._page(leaf, root[2])), leaf, LEAF):
+            size, flags, key_bytes = NODE.unpack_from(page, HEADER.size + at)
+            if flags:
+                (first,) = FAR_VALUE.unpack_from(page, at + _KEY_AT + (key_bytes + 1 & ~1))
+                yield from range(first, min(root[2], first + (HEADER.size + size - 1) // self.page_bytes) + 1)
+
+    def _branch(self, number: int, last_page: int) -> _Branch:
+        page = self._page(number, last_page)
+        version, known = (HEADER.unpack_from(page), crc32c(page)), self._branches.get(number)
+        return known if known and known[0] == version else self._parse(bytes(page), number, version)
 
     def _page(self, number: int, last_page: int) -> memoryview:
         if number > last_page or not (page := self._map[number * self.page_bytes :][: self.page_bytes]):

@@ -5,6 +5,7 @@
 * At the rename, both files have equal rows, and the copy is synced. So a crash may leave either file. The log is not
   cut until the rename is durable.
 * Direct readers are disconnected before the copy gets a write of its own, because they have the former file open.
+* The rename would end other copies of the database, so it waits for them.
 * A failure before the rename only costs the copy.
 """
 
@@ -23,12 +24,11 @@ from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.server.direct_reads import DirectReads
-from metaraft.snapshot.live_copy import copy_in_pieces
-from metaraft.snapshot.snapshot_file import PIECE_BYTES, FileSink, require_room
+from metaraft.snapshot.copier import Copier
+from metaraft.snapshot.snapshot_file import require_room, verify_in_thread
 from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
-from metaraft.storage.scrub import PIECE_S
 from metaraft.storage.stamp import database_of, inode_of, read_stamp, write_stamp
 
 FOLDER = "compact"
@@ -54,20 +54,24 @@ class Compaction:
     """The compactions of the member in `folder`. The log must keep the entries from `needed_index` on. Whoever syncs or
     extends the database in a thread holds `lock`."""
 
-    def __init__(self, config: Config, folder: Path, store: Store, journal: Journal, direct: DirectReads) -> None:
+    def __init__(self, config: Config, folder: Path, copier: Copier, journal: Journal, direct: DirectReads) -> None:
         """Removes what an interrupted compaction has left. Blocking. Raises OSError."""
         self._config = config
         self._folder = folder
-        self._store = store
+        self._copier = copier
+        self._store = copier.store
         self._journal = journal
         self._direct = direct
         self._file = database_of(folder)
         self._work = self._file.with_name(FOLDER)
         self._due = trio.lowlevel.ParkingLot()
-        self.needed_index: int | None = None
         self._copy: Store | None = None
         self.lock = trio.Lock()
         self._clean_up()
+
+    @property
+    def needed_index(self) -> int | None:
+        return next((copy.index for copy in self._copier.copies if copy.purpose == "a compaction"), None)
 
     def maybe_start(self) -> None:
         """Wake `run` if more than half of the file is free pages."""
@@ -85,24 +89,23 @@ class Compaction:
     async def compact(self, applier: Applier) -> bool:
         """Compact once, and return whether that has worked. Raises DiskFailed."""
         store, before = self._store, self._store.used_bytes
-        self.needed_index = store.applied
         try:
-            await self._write_copy()
-            self._copy = copy = await in_thread(self._open_copy)
-            while not await in_thread(copy.scrub.piece, PIECE_S):  # noqa: ASYNC110 - the sleep is a throttle
-                await trio.sleep(PIECE_S)
-            await self._follow(copy)
-            async with self.lock, applier.paused():
-                await self._catch_up(copy)
-                async with self._direct.withdrawn():
-                    await in_thread(self._switch_to, copy)
+            with self._copier.begin("a compaction") as progress:
+                await in_thread(self._create_file)
+                snapshot = await progress.write(file := self._work / DATA_FILE, hashes=False)
+                await verify_in_thread(file, snapshot, progress.begin_step("check", snapshot.size))
+                self._copy = copy = await in_thread(self._open_copy)
+                await self._follow(copy)
+                async with self.lock, applier.paused():
+                    await self._catch_up(copy)
+                    async with self._direct.withdrawn():
+                        await in_thread(self._switch_to, copy)
         except (TrilithError, OSError) as error:
             _log.warning("database_not_compacted", reason=str(error))
             is_done = False
         else:
             _log.info("database_compacted", bytes_before=before, bytes=store.used_bytes)
             is_done = True
-        self.needed_index = None
         while is_done and store.has_scans:  # noqa: ASYNC110 - they may read the former file, also in threads
             await trio.sleep(_SCANS_POLL_S)
         with failing_disk():
@@ -119,21 +122,11 @@ class Compaction:
         store = self._store
         return store.used_bytes - store.tree_bytes > max(store.tree_bytes, self._config.limits.preallocate_bytes)
 
-    async def _write_copy(self) -> None:
-        limits, began = self._config.limits, trio.current_time()
-        await in_thread(require_room, self._file.parent, self._store.tree_bytes + limits.preallocate_bytes)
-        await in_thread(self._work.mkdir, 0o700)
-        await in_thread(sync_directory, self._file.parent)
-        await in_thread((file := self._work / DATA_FILE).touch, 0o600)
-        with await in_thread(lambda: file.open("wb")) as opened, self._store.frozen() as frozen:
-            sink = FileSink(opened.fileno(), stays_cached=True)
-
-            async def write(offset: int, piece: bytes) -> None:
-                await in_thread(sink.write, piece)
-                await trio.sleep_until(began + offset / limits.backup_bytes_per_s)
-
-            await copy_in_pieces(frozen, PIECE_BYTES, write)
-            await in_thread(sink.sync)
+    def _create_file(self) -> None:
+        require_room(self._file.parent, self._store.tree_bytes + self._config.limits.preallocate_bytes)
+        self._work.mkdir(0o700)
+        sync_directory(self._file.parent)
+        (self._work / DATA_FILE).touch(0o600)
 
     def _open_copy(self) -> Store:
         config, first = self._config, initial_membership(self._config)
@@ -141,6 +134,9 @@ class Compaction:
 
     async def _follow(self, copy: Store) -> None:
         """Apply the log until the copy lacks only a few entries. Raises Unavailable (Overloaded)."""
+        while self._store.spools.open:
+            await self._catch_up(copy)
+            await trio.sleep(_SCANS_POLL_S)
         for _ in range(_ROUNDS_MAX):
             await self._catch_up(copy)
             if self._store.applied - copy.applied <= _LAST_ENTRIES_MAX:

@@ -52,6 +52,11 @@ class HealthReports:
         self.skew_ms = 0
         """The clock offset of the member whose clock differs most."""
 
+    @property
+    def is_any_copying(self) -> bool:
+        """Whether another member makes a copy of its database."""
+        return any(report.is_copying for _, report, _ in self._reports.values())
+
     def add(self, slot: int, report: MemberReport, now: float, wall_ms: int) -> None:
         """A report from a slot arrived, at `wall_ms` by the local clock."""
         self._reports[slot, report.incarnation] = now, report, report.wall_ms - wall_ms

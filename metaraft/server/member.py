@@ -73,6 +73,7 @@ from metaraft.server.reads import check_size
 from metaraft.server.ready_loop import STALLED_S, ReadyLoop
 from metaraft.server.registry_copy import copy_registry, send_host_keys
 from metaraft.server.slowdown import Slowdown
+from metaraft.snapshot.copier import Copier
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
 from metaraft.snapshot.log_retention import Allowance, LogRetention
@@ -179,7 +180,8 @@ class Member:
         self._is_stuck = False  # entries or a snapshot did not fit
         self._refusals: dict[str, bool] = {}
         self._preallocate()
-        self._backups = Backups(self.store, self._directory, node.name, config, self._callers)
+        self.copier = Copier(self.store, config.limits, lambda: self._slowdown.factor)
+        self._backups = Backups(self.copier, self._directory, node.name, config, self._callers)
         self._histories = PeerHistories(
             node.slot,
             self.journal,
@@ -196,23 +198,17 @@ class Member:
             callers=self._callers,
             histories=self._histories,
         )
-        self._snapshots = SnapshotServer(
-            self.store,
-            self._directory,
-            config.limits,
-            slot_of=self._callers.slot,
-            slowdown=lambda: self._slowdown.factor,
-        )
+        self._snapshots = SnapshotServer(self.copier, self._directory, slot_of=self._callers.slot)
         self._direct = DirectReads(
             self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
         )
-        self.compaction = Compaction(config, self._directory, self.store, self.journal, self._direct)
+        self.compaction = Compaction(config, self._directory, self.copier, self.journal, self._direct)
         self._fetcher = SnapshotFetcher(self._directory, self.journal, cluster_id=config.cluster_id, call=self._call)
         self.mirror = MirrorKeeper(
             config,
             node,
             self.journal,
-            self.store,
+            self.copier,
             commit=lambda: self.ready_loop.applier.commit,
             has_quorum=self._has_quorum,
         )
@@ -434,7 +430,8 @@ class Member:
         dispute = self._divergence.decide(now)
         lags = {slot: lag for slot, lag in ready_loop.replication_lag().items() if slot not in self._reports.paused}
         self._retention.lead(status, lags, ready_loop.first_index, now)
-        self._slowdown.adjust(is_sending=not self._retention.starts.keys().isdisjoint(status.needs_snapshot))
+        is_fetched = not self._retention.starts.keys().isdisjoint(status.needs_snapshot)
+        self._slowdown.adjust(is_sending=is_fetched or bool(self.copier.copies) or self._reports.is_any_copying)
         return LeaderNote(
             status.term,
             status.safe_cut,
@@ -466,6 +463,7 @@ class Member:
             short_of_map=short_of_map,
             is_behind=self._backlog > BEHIND_ENTRIES
             or (self._backlog > LAG_MAX and journal.bytes_after(store.applied) > BEHIND_BYTES),
+            is_copying=bool(self.copier.copies),
         )
 
     @property
@@ -673,5 +671,6 @@ class Member:
                 log_end=LogEnd(self.journal.incarnation, self.journal.last_term, self.journal.last_index),
                 forks=self._histories.forks,
                 is_set_back=self._histories.is_set_back,
+                copies=self.copier.progress(),
             )
         )

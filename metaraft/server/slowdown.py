@@ -1,4 +1,4 @@
-"""The leader times its commits, and slows snapshots down while commits take longer than they did before."""
+"""The leader times its commits, and slows copies of a database down while commits take longer than they did before."""
 
 import msgspec
 import trio
@@ -7,8 +7,8 @@ from cluster.errors import TrilithError
 from metaraft.server.proposals import Reply
 
 FACTOR_MAX = 8
-"""A snapshot keeps this fraction of its speed: commits may be slow for another reason, the cluster lacks a member
-meanwhile, and the sender's database grows (chosen)."""
+"""A copy keeps this fraction of its speed: commits may be slow for another reason, and the cluster may lack a member
+meanwhile (chosen)."""
 
 TOLERATED_S = 0.02
 """Commits are slow if they take this much more than twice their usual time (chosen)."""
@@ -31,7 +31,7 @@ class _Timed(msgspec.Struct, frozen=True):
 
 
 class Slowdown:
-    """Snapshots are to take `factor` times as long as they could. A follower sets the factor from the leader's note."""
+    """Copies are to take `factor` times as long as they could. A follower sets the factor from the leader's note."""
 
     def __init__(self) -> None:
         self.factor = 1
@@ -47,7 +47,7 @@ class Slowdown:
         return _Timed(reply, now, self._durations)
 
     def adjust(self, *, is_sending: bool) -> None:
-        """Judge the commits since the last call. `is_sending`: whether some member fetches a snapshot."""
+        """Judge the commits since the last call. `is_sending`: whether some member's database is being copied."""
         mean_s = sum(self._durations) / len(self._durations) if self._durations else self._usual_s
         self._durations.clear()
         if not is_sending:

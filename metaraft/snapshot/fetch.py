@@ -6,8 +6,11 @@
 * The member tries the current followers in turn, and the leader last. It stays with a source, also after an election,
   as long as that one creates or sends the snapshot.
 * The member gives a snapshot up once the leader has cut the entries that follow it.
-* The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected BLAKE3, cluster and
-  entry, and has only valid rows. The member reports a refusal to the source, which then creates a new snapshot.
+* A snapshot arrives as batches of rows (`metaraft.snapshot.batches`). A source of an earlier release sends the bytes of
+  a file instead, which must have the expected BLAKE3.
+* The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected cluster and entry,
+  and has only valid rows with the source's set hash. The member reports a refusal to the source, which then creates a
+  new snapshot.
 * A fetch changes nothing in the member's journal or database before the marker is written
   (`metaraft.snapshot.install`).
 """
@@ -23,6 +26,7 @@ from typing import NoReturn
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from cluster.disk import FULL, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
@@ -31,7 +35,8 @@ from cluster.log import get_logger
 from cluster.process import reuse_buffers
 from cluster.tasks import open_tasks
 from metaraft.journal.journal import Journal
-from metaraft.protocol.messages import UNHASHED, CatchUp, Method, SnapshotPiece, SnapshotRequest, encode
+from metaraft.protocol.messages import IN_BATCHES, UNHASHED, CatchUp, Method, SnapshotPiece, SnapshotRequest, encode
+from metaraft.snapshot.batches import Batch, write_batches
 from metaraft.snapshot.install import RestartToInstall, mark, next_file, require_beyond
 from metaraft.snapshot.snapshot_file import (
     ROOM_FACTOR,
@@ -40,7 +45,7 @@ from metaraft.snapshot.snapshot_file import (
     damaged,
     require_room,
     run_beside,
-    verify_snapshot,
+    verify_in_thread,
 )
 from metaraft.storage.applier import DiskFailed, failing_disk
 
@@ -48,7 +53,7 @@ PIECE_BYTES = MIB
 """Bytes per request: few enough for a slow link to respond within `PIECE_S` (chosen)."""
 
 WRITE_BYTES = 4 * MIB
-"""Bytes that one call in a thread writes and hashes."""
+"""Bytes that one call in a thread writes."""
 
 CALL_S, PIECE_S = 10.0, 40.0
 """Timeouts of a call to the source, and of one that reads a piece."""
@@ -66,9 +71,13 @@ _FULL = (*FULL, errno.EFBIG)
 
 _log = get_logger("metaraft")
 _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
+_decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 type Call = Callable[[int, Method, bytes, float], Awaitable[bytes]]
 """Calls the member of a slot: (slot, method, body, deadline)."""
+
+type _Group = tuple[Callable[[], None], int | None]
+"""Some pieces that have arrived: a function that writes them, and the `offset` of the next piece if there is one."""
 
 
 def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
@@ -82,14 +91,37 @@ def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
 
 
 class _Partial:
-    def __init__(self, file: Path, snapshot: SnapshotInfo) -> None:
-        self.snapshot = snapshot
+    """The file of an `offer`. It has `bytes_done` of the offer's size, and then so many `bytes_verified`."""
+
+    def __init__(self, file: Path, offer: SnapshotInfo) -> None:
+        self.offer = offer
+        self.in_batches = offer.blake3.startswith(IN_BATCHES)
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self.sink = FileSink(self.descriptor, stays_cached=True)  # it is verified next, and then is the database
+        self.position = 0
+        """The `offset` of the next piece."""
+        self.complete: SnapshotInfo | None = None
+        """What the file is to be, once it has all pieces."""
+        self.bytes_done = self.bytes_verified = 0
+        self._file = file
 
     def write(self, pieces: Sequence[bytes]) -> None:
         for piece in pieces:
             self.sink.write(piece)
+        self.position = self.bytes_done = self.sink.size
+        if self.position == self.offer.size:
+            self.complete = self.offer
+
+    def add(self, batches: Sequence[Batch]) -> None:
+        size, last = write_batches(self._file, batches), batches[-1]
+        self.position += len(batches)
+        self.bytes_done = int(last.share * self.offer.size)
+        if last.is_last:
+            index, term, set_hash = last.stored.index, last.stored.term, last.stored.set_hash.hex()
+            self.complete = replace(self.offer, index=index, term=term, set_hash=set_hash, size=size)
+
+    def note_verified(self, count: int) -> None:
+        self.bytes_verified += count
 
 
 class SnapshotFetcher:
@@ -124,8 +156,11 @@ class SnapshotFetcher:
         """The state of the snapshot, if the member needs one. The member lacks `entries`."""
         if not self._needed.is_set():
             return None
-        done, total = (self._partial.sink.size, self._partial.snapshot.size) if self._partial else (0, 0)
-        return CatchUp("check" if 0 < total == done else "copy", entries, self._source, done, total, self._failure)
+        if (file := self._partial) is not None and file.complete is not None:
+            size = file.complete.size
+            return CatchUp("check", entries, self._source, min(file.bytes_verified, size), size, self._failure)
+        done, total = (file.bytes_done, file.offer.size) if file else (0, 0)
+        return CatchUp("copy", entries, self._source, done, total, self._failure)
 
     def set_needed(self, leader: int, *, needed: bool, followers: Sequence[int] = (), index_min: int = 0) -> None:
         """The leader reports whether this member needs a snapshot, which `followers` are current, and that it has the
@@ -177,13 +212,14 @@ class SnapshotFetcher:
         if not self._needed.is_set():
             await self._drop()
             raise Unavailable("CopyNotNeeded", "the leader has the log that this member needs")
-        require_log_after(snapshot, self._index_min)
+        require_log_after(verified, self._index_min)
         with failing_disk():
             mark(self._member, verified, self._journal, self._disk)
-        raise RestartToInstall(f"a snapshot at entry {snapshot.index} was fetched and is installed at the next start")
+        raise RestartToInstall(f"a snapshot at entry {verified.index} was fetched and is installed at the next start")
 
     async def _offered(self, source: int) -> SnapshotInfo:
-        wanted = SnapshotRequest(max(self._journal.last_index, self._index_min - 1), self._refused, hash_first=False)
+        last_index = max(self._journal.last_index, self._index_min - 1)
+        wanted = SnapshotRequest(last_index, self._refused, hash_first=False, takes_batches=True)
         try:
             body = await self._ask(source, Method.SNAPSHOT_OFFER, encode(wanted))
         except Unavailable as error:
@@ -200,7 +236,7 @@ class SnapshotFetcher:
         if snapshot.cluster_id != self._cluster_id:
             raise Refused("WrongStore", f"the snapshot is of cluster {snapshot.cluster_id}, not {self._cluster_id}")
         require_beyond(snapshot, self._journal)
-        if self._partial is not None and self._partial.snapshot == snapshot:
+        if self._partial is not None and self._partial.offer == snapshot:
             return self._partial
         await self._drop()
         with _full_disk():
@@ -214,33 +250,49 @@ class SnapshotFetcher:
         return partial_file
 
     async def _receive(self, source: int, partial_file: _Partial) -> None:
-        """Fetch the remaining bytes. Each batch of pieces is written while the next one arrives."""
+        """Fetch the remaining pieces. Each group of pieces is written while the next one arrives."""
         reuse_buffers()
-        snapshot, sink = partial_file.snapshot, partial_file.sink
-        batch = await self._next_batch(source, snapshot, sink.size)
+        next_group = self._next_batches if partial_file.in_batches else self._next_bytes
+        group = None if partial_file.complete else await next_group(source, partial_file, partial_file.position)
         failure: TrilithError | None = None
 
-        async def prefetch(offset: int) -> None:
-            nonlocal batch, failure
+        async def prefetch(position: int) -> None:
+            nonlocal group, failure
             try:
-                batch = await self._next_batch(source, snapshot, offset)
+                group = await next_group(source, partial_file, position)
             except TrilithError as error:
-                batch, failure = [], error
+                failure = error
 
-        while batch:
+        while group is not None:
+            (write, position), group = group, None
             async with open_tasks() as nursery:
-                nursery.start_soon(prefetch, sink.size + sum(map(len, batch)))
-                await self._to_disk(partial(partial_file.write, batch))
+                if position is not None:
+                    nursery.start_soon(prefetch, position)
+                await self._to_disk(write)
             self._attempts_left = FAILURES_MAX
         if failure is not None:
             raise failure
 
-    async def _next_batch(self, source: int, snapshot: SnapshotInfo, start: int) -> list[bytes]:
+    async def _next_batches(self, source: int, partial_file: _Partial, start: int) -> _Group:
+        batches: list[Batch] = []
+        while len(batches) < WRITE_BYTES // PIECE_BYTES and not (batches and batches[-1].is_last):
+            wanted = SnapshotPiece(partial_file.offer.blake3, start + len(batches), 1)
+            piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_S)
+            try:
+                batches.append(_decode_batch(piece))
+            except UNDECODABLE as error:
+                raise damaged(self._file, f"a batch of slot {source} cannot be decoded: {error}") from error
+        return partial(partial_file.add, batches), None if batches[-1].is_last else start + len(batches)
+
+    async def _next_bytes(self, source: int, partial_file: _Partial, start: int) -> _Group:
+        snapshot = partial_file.offer
         require_log_after(snapshot, self._index_min)
-        return [
-            await self._read(source, SnapshotPiece(snapshot.blake3, offset, min(PIECE_BYTES, snapshot.size - offset)))
-            for offset in range(start, min(start + WRITE_BYTES, snapshot.size), PIECE_BYTES)
+        end = min(start + WRITE_BYTES, snapshot.size)
+        pieces = [
+            await self._read(source, SnapshotPiece(snapshot.blake3, offset, min(PIECE_BYTES, end - offset)))
+            for offset in range(start, end, PIECE_BYTES)
         ]
+        return partial(partial_file.write, pieces), end if end < snapshot.size else None
 
     async def _read(self, source: int, wanted: SnapshotPiece) -> bytes:
         piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_S)
@@ -249,22 +301,26 @@ class SnapshotFetcher:
         return piece
 
     async def _verify(self, source: int, partial_file: _Partial) -> SnapshotInfo:
-        """Sync and verify the complete file. Returns its description with the BLAKE3."""
-        offer, found = partial_file.snapshot, partial_file.sink.blake3
-        if (expected := offer.blake3).startswith(UNHASHED):
-            expected = (await self._read(source, SnapshotPiece(expected, offer.size, len(found)))).decode("latin-1")
-        await self._to_disk(partial_file.sink.sync)
-        if found != expected:
-            raise damaged(self._file, f"its BLAKE3 is {found}, not {expected}")
-        verify = partial(verify_snapshot, self._file, offer)
+        """Sync and verify the complete file, and return its description."""
+        snapshot, partial_file.bytes_verified = partial_file.complete, 0
+        assert snapshot is not None, "all pieces have arrived"
+        if not partial_file.in_batches:
+            found = partial_file.sink.blake3
+            if (expected := snapshot.blake3).startswith(UNHASHED):
+                last_piece = SnapshotPiece(expected, snapshot.size, len(found))
+                expected = (await self._read(source, last_piece)).decode("latin-1")
+            await self._to_disk(partial_file.sink.sync)
+            if found != expected:
+                raise damaged(self._file, f"its BLAKE3 is {found}, not {expected}")
+            snapshot = replace(snapshot, blake3=found)
         try:
             await run_beside(
-                partial(self._stay_alive, source, partial_file.snapshot),
-                partial(trio.to_thread.run_sync, verify, abandon_on_cancel=True),
+                partial(self._stay_alive, source, partial_file.offer),
+                partial(verify_in_thread, self._file, snapshot, partial_file.note_verified),
             )
         except OSError as error:
             raise DiskFailed(f"{self._file} cannot be read: {error}") from error
-        return msgspec.structs.replace(offer, blake3=found)
+        return snapshot
 
     async def _to_disk(self, work: Callable[[], None]) -> None:
         """Write or sync. If the disk is full, drop what was fetched so far. A failed write leaves unknown content, and

@@ -6,18 +6,25 @@ once. This module is also the program of the child processes, and imports little
 
 import subprocess
 import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from itertools import islice
 from pathlib import Path
 
-import lmdb
+import msgspec
 
+from cluster.errors import Corrupt
 from cluster.limits import MIB
-from cluster.machine import whole_cores
+from cluster.linux import IS_LINUX
+from cluster.machine import memory_bytes, whole_cores
 from cluster.memory import memory_budget
 from cluster.process import end_with_parent
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
-from metaraft.rows.lmdb import checked_rows, open_file
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, unseal
+from metaraft.rows.lmdb import errors, open_file
+from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.schema import Kind
+from metaraft.rows.tree import Tree
 
 ROWS_MIN = 100_000
 """Rows for each process: fewer take less time than its start (chosen)."""
@@ -25,41 +32,94 @@ ROWS_MIN = 100_000
 PROCESSES_MAX = 8
 """Each process steps over all rows, which costs a twelfth of checking them (measured). So more would gain little."""
 
+SLICE_ROWS = 100_000
+"""After checking so many rows, a process reports them, and maps the file anew to free its page tables (chosen)."""
+
 _PROCESS_BYTES = 16 * MIB
 
+type OnBytes = Callable[[int], object]
+"""Called with the number of bytes that were done since the last call."""
 
-def set_hash_of(file: Path, txn: "lmdb.Transaction[bytes]") -> int:
-    """Check all rows of the file, which is open in `txn`, and return their set hash. Blocking. Raises Corrupt (RowRot,
-    StoreRot), OSError."""
-    most = memory_budget.count(_PROCESS_BYTES, min(whole_cores(), PROCESSES_MAX))
-    parts = max(1, min(txn.stat()["entries"] // ROWS_MIN, most))
+
+class RowSums(msgspec.Struct, array_like=True):
+    """Of the replicated rows: their set hash, and the number of each kind."""
+
+    set_hash: int = 0
+    kinds: dict[int, int] = {}
+
+
+def sum_rows(file: Path, on_bytes: OnBytes = int) -> RowSums:
+    """Check all rows of a file that this process has not opened. `on_bytes` gets their share of the file's size, and
+    may raise to stop. Blocking. Raises Corrupt (RowRot, StoreRot), OSError."""
+    with errors(file), closing(open_file(file)) as env:
+        rows, size = max(1, env.stat()["entries"]), file.stat().st_size
+    most = min(whole_cores(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
+    parts = max(1, min(rows // ROWS_MIN, memory_budget.count(_PROCESS_BYTES, most)))
+    total, kinds = 0, Counter[int]()
+
+    def add(sums: RowSums) -> None:
+        nonlocal total
+        before = size * kinds.total() // rows
+        total += sums.set_hash
+        kinds.update(sums.kinds)
+        on_bytes(size * kinds.total() // rows - before)
+
+    if parts == 1 or not _sum_in_children(file, parts, add):
+        total, kinds = 0, Counter()
+        for sums in _slices(file, 0, 1):  # after a child has failed, the repetition raises its error
+            add(sums)
+    return RowSums(total % SET_HASH_MODULUS, dict(kinds))
+
+
+def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> bool:
+    """Returns whether all children have succeeded. This process only waits, because it may have requests to serve."""
     with ExitStack() as stack:
-        children = {}
-        for part in range(1, parts):
+        children = []
+        for part in range(parts):
             child = subprocess.Popen(  # noqa: S603 - ourselves
                 [sys.executable, "-P", "-m", __name__, str(file), str(part), str(parts)],
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 preexec_fn=end_with_parent(),  # noqa: PLW1509 - one prctl, looked up before the fork
             )
-            children[part] = stack.enter_context(child)
+            children.append(stack.enter_context(child))
             stack.callback(child.kill)
-        total = _sum_of(txn, 0, parts)
-        for part, child in children.items():
-            output, _ = child.communicate()
-            total += _sum_of(txn, part, parts) if child.returncode else int(output)  # the repetition raises the error
-    return total % SET_HASH_MODULUS
+        while children:
+            for child in children.copy():
+                assert child.stdout is not None, "it has a pipe"
+                if (line := child.stdout.readline()).endswith(b"\n"):
+                    add(msgspec.json.decode(line, type=RowSums))
+                elif child.wait():
+                    return False
+                else:
+                    children.remove(child)
+    return True
 
 
-def _sum_of(txn: "lmdb.Transaction[bytes]", part: int, parts: int) -> int:
-    local = int(Kind.LOCAL)
-    return sum(row_hash(key, stored) for key, stored, _ in checked_rows(txn, part=part, parts=parts) if key[0] != local)
-
-
-def _main(file: str, part: str, parts: str) -> None:
-    with closing(open_file(Path(file))) as env, env.begin() as txn:
-        sys.stdout.write(str(_sum_of(txn, int(part), int(parts))))
+def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
+    """Each row is also looked up by its key, as in `metaraft.rows.lmdb.checked_rows`."""
+    start, local = b"", int(Kind.LOCAL)
+    while True:
+        total, kinds, key = 0, [0] * 256, start
+        with errors(file), closing(open_file(file)) as env:
+            tree = Tree(env)
+            with env.begin() as txn:
+                for key, stored in islice(OrderedRows(tree, txn).rows(start, part, parts), SLICE_ROWS):
+                    unseal(key, stored)
+                    if txn.get(key) != stored:
+                        raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")
+                    kinds[kind := key[0]] += 1
+                    if kind != local:
+                        total += row_hash(key, stored)
+        yield RowSums(total, {kind: count for kind, count in enumerate(kinds) if count and kind != local})
+        if sum(kinds) < SLICE_ROWS:
+            return
+        if key < start:
+            raise Corrupt("StoreRot", f"the rows of {file} are out of order at {key.hex()}")
+        start, part = key, parts
 
 
 if __name__ == "__main__":
-    _main(*sys.argv[1:])
+    for _sums in _slices(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])):
+        sys.stdout.buffer.write(msgspec.json.encode(_sums) + b"\n")
+        sys.stdout.buffer.flush()

@@ -1,62 +1,59 @@
 """Sends snapshots of a member's database to members that need entries which the leader has cut from its log.
 
 * Any member sends snapshots, whatever its role: its database contains only committed entries.
-* A snapshot is sent while it is made, and has no file here. Each requester gets its own. The newest pieces stay in
-  memory, so that a transfer resumes after a lost connection.
-* The BLAKE3 follows the last byte. A member of an earlier release needs it in the offer, so its snapshot is made twice
-  from one transaction: first to hash it, then to send it.
-* Snapshots run at full speed unless commits are slow (`metaraft.server.slowdown`). All together keep
-  `limits.snapshot_bytes_per_s`, if that is set.
+* A snapshot is sent in batches while it is made (`metaraft.snapshot.copier`), and has no file here. Each requester gets
+  its own. The newest batches stay in memory, so that a transfer resumes after a lost connection.
+* A member of an earlier release takes only the bytes of a file. So its snapshot is first written to the drive here.
 * A snapshot ends when its requester has it, refuses it, or is silent for `KEEP_S`.
 """
 
+import os
 import secrets
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import trio
 
 from cluster.errors import Refused, Unavailable
-from cluster.limits import MIB, Limits
+from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.process import release_memory, reuse_buffers
 from cluster.rpc.server import Request
-from metaraft.protocol.messages import UNHASHED, decode_snapshot_piece, decode_snapshot_request, encode
-from metaraft.snapshot.live_copy import copy_in_pieces
+from cluster.tasks import in_thread
+from metaraft.protocol.messages import IN_BATCHES, decode_snapshot_piece, decode_snapshot_request, encode
+from metaraft.snapshot.copier import Copier, Copy
 from metaraft.snapshot.log_retention import KEEP_S
-from metaraft.snapshot.snapshot_file import SnapshotInfo
+from metaraft.snapshot.snapshot_file import SnapshotInfo, require_room
 from metaraft.storage.applier import failing_disk
-from metaraft.storage.database import Store
+from metaraft.storage.inspect import read_stored
 
 COPY_FILE = "copy.mdb"
-"""A snapshot that a process of an earlier release may have left."""
+"""The snapshot for a member of an earlier release, until it is complete. It is sent without a name."""
 
 RETRY_S = 10.0
 """Backoff after a snapshot could not be created (chosen)."""
 
 PIECE_BYTES_MAX = MIB
-"""Longest piece that one request can read."""
+"""Longest piece of a file that one request can read, and the size of a batch."""
 
 PIECES_AHEAD, PIECES_BEHIND = 4, 10
-"""Pieces in memory after and before the last requested one. A requester repeats those that it has not written yet."""
+"""Batches in memory after and before the last requested one. A requester repeats those that it has not written yet."""
 
 _BAD_REQUEST = "BadCopyRequest"
 _log = get_logger("metaraft")
 
 
 class _Transfer:
-    """One snapshot on its way to one member. `hashes_first`: the offer must have the BLAKE3."""
+    """One snapshot on its way to one member, `in_batches` or else from the open `file`."""
 
-    def __init__(self, *, hashes_first: bool) -> None:
-        self.hashes_first = hashes_first
+    def __init__(self, *, in_batches: bool) -> None:
+        self.in_batches = in_batches
         self.offer: SnapshotInfo | None = None
-        self.blake3 = ""
+        self.file: int | None = None
         self.failure: Unavailable | None = None
         self.scope = trio.CancelScope()
-        self.piece_s = 0.0
-        """How long a piece takes at full speed."""
-        self.piece_at = trio.current_time()
+        self.is_read = False
         self._pieces: dict[int, bytes] = {}  # by number
         self._made = self._requested = 0  # numbers of pieces
         self._changed = trio.Event()
@@ -89,45 +86,35 @@ class _Transfer:
         self.notify()
         await self.wait(lambda: self._made <= self._requested + PIECES_AHEAD)
 
-    async def read(self, start: int, stop: int) -> bytes:
-        """Wait for a range. Raises Unavailable; a range that is gone ends the transfer."""
-        first, last = start // PIECE_BYTES_MAX, (stop - 1) // PIECE_BYTES_MAX
-        self._requested = last
+    async def read(self, number: int) -> bytes:
+        """Wait for a batch. Raises Unavailable; a batch that is gone ends the transfer."""
+        self._requested, self.is_read = number, True
         self.notify()
-        await self.wait(lambda: self._made > last)
-        if first not in self._pieces:
+        await self.wait(lambda: self._made > number)
+        if number not in self._pieces:
             self.end()
             raise _no_such_snapshot()
-        base = first * PIECE_BYTES_MAX
-        return b"".join([self._pieces[number] for number in range(first, last + 1)])[start - base : stop - base]
+        return self._pieces[number]
 
 
 class SnapshotServer:
-    """The snapshots that one member sends. They take `slowdown()` times as long as they could."""
+    """The snapshots that one member sends."""
 
-    def __init__(
-        self,
-        store: Store,
-        member: Path,
-        limits: Limits,
-        *,
-        slot_of: Callable[[Request], int],
-        slowdown: Callable[[], int],
-    ) -> None:
-        self._store = store
+    def __init__(self, copier: Copier, member: Path, *, slot_of: Callable[[Request], int]) -> None:
+        self._copier = copier
+        self._store = copier.store
         self._member = member
-        self._bytes_per_s = limits.snapshot_bytes_per_s
         self._slot_of = slot_of
-        self._slowdown = slowdown
         self._transfers: dict[int, _Transfer] = {}  # by slot
-        self._allowed_at = 0.0  # when the rate allows the next piece
+        self._writing = trio.Lock()  # for `COPY_FILE`
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Create requested snapshots until cancelled. Must be started before the first request. Raises DiskFailed."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
-            with failing_disk():
-                await trio.to_thread.run_sync(partial((self._member / COPY_FILE).unlink, missing_ok=True))
+            async with self._writing:
+                with failing_disk():
+                    await in_thread(self._remove_file)
             await trio.sleep_forever()
 
     # ---- requests of members
@@ -139,23 +126,24 @@ class SnapshotServer:
         transfer = self._transfers.get(slot)
         if transfer is not None and (offer := transfer.offer) is not None:
             if is_refused := offer.blake3 == wanted.refused:
-                _log.warning("snapshot_corrupt", slot=slot, blake3=transfer.blake3)
-            if is_refused or offer.index <= wanted.last_index or transfer.hashes_first != wanted.hash_first:
+                _log.warning("snapshot_corrupt", slot=slot, blake3=offer.blake3)
+            is_outdated = not transfer.in_batches and offer.index <= wanted.last_index
+            if is_refused or is_outdated or transfer.in_batches != wanted.takes_batches:
                 transfer.end()
         if transfer is None or transfer.scope.cancel_called:
             if self._store.applied <= wanted.last_index:
                 message = f"nothing beyond entry {wanted.last_index} is applied here"
                 raise Unavailable("CopyNotNeeded", message, retry_after_s=1.0)
-            transfer = self._transfers[slot] = _Transfer(hashes_first=wanted.hash_first)
+            transfer = self._transfers[slot] = _Transfer(in_batches=wanted.takes_batches)
             self._nursery.start_soon(self._run_transfer, transfer)
         transfer.scope.relative_deadline = KEEP_S
-        await transfer.wait(lambda: transfer.offer or transfer.hashes_first)
+        await transfer.wait(lambda: transfer.offer or not transfer.in_batches)
         if transfer.offer is None:
             raise Unavailable("CopyUnderWay", "the snapshot is being created", retry_after_s=1.0)
         return encode(transfer.offer)
 
     async def read(self, request: Request) -> bytes:
-        """SNAPSHOT_READ: a piece, as soon as it is made. The piece at the end of the snapshot is its BLAKE3."""
+        """SNAPSHOT_READ: a batch as soon as it is made, or a piece of the file."""
         await trio.lowlevel.checkpoint()
         slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
@@ -167,10 +155,19 @@ class SnapshotServer:
         transfer.scope.relative_deadline = KEEP_S
         if not piece.length:
             return b""
-        if piece.offset < size:
-            return await transfer.read(piece.offset, min(size, piece.offset + piece.length))
-        await transfer.wait(lambda: transfer.blake3)
-        return transfer.blake3.encode()
+        if transfer.in_batches:
+            return await transfer.read(piece.offset)
+        if transfer.file is None:
+            raise transfer.failure or _no_such_snapshot()
+        began, file = trio.current_time(), os.dup(transfer.file)  # the transfer may end meanwhile
+        try:
+            content = await in_thread(os.pread, file, piece.length, piece.offset)
+        except OSError as error:
+            raise Unavailable("CopyFailed", f"the snapshot cannot be read: {error}") from error
+        finally:
+            os.close(file)
+        await self._copier.rest(began, len(content))
+        return content
 
     async def done(self, request: Request) -> bytes:
         """SNAPSHOT_DONE: the requester has the snapshot."""
@@ -187,9 +184,8 @@ class SnapshotServer:
         reuse_buffers()
         with transfer.scope, failing_disk():
             try:
-                await self._create(transfer)
-                await trio.sleep_forever()
-            # These are no errors of the member's disk: the database is read through a memory map.
+                await (self._send_batches if transfer.in_batches else self._send_file)(transfer)
+            # These are no errors of the member's database, which is read through a memory map.
             except (Unavailable, OSError) as error:
                 await trio.lowlevel.checkpoint()  # a transfer that was ended has not failed
                 _log.warning("snapshot_failed", reason=str(error))
@@ -198,34 +194,49 @@ class SnapshotServer:
         transfer.end()
         release_memory()
 
-    async def _create(self, transfer: _Transfer) -> None:
-        async def take(_offset: int, piece: bytes) -> None:
-            await self._pace(transfer, len(piece))
-            if transfer.offer is not None:
-                await transfer.add(piece)
+    async def _send_batches(self, transfer: _Transfer) -> None:
+        store, name = self._store, IN_BATCHES + secrets.token_hex(16)
+        with store.reader() as rows:
+            stored = read_stored(rows, store.directory)
+        transfer.offer = SnapshotInfo(stored.cluster_id, stored.index, stored.term, "", store.tree_bytes, name)
+        transfer.notify()
+        await transfer.wait(lambda: transfer.is_read)  # the requester may first wait for room
+        with self._copying() as copy:
+            await copy.send(PIECE_BYTES_MAX, transfer.add)
+        await trio.sleep_forever()
 
+    async def _send_file(self, transfer: _Transfer) -> None:
+        def create() -> None:
+            require_room(self._member, self._store.tree_bytes)
+            transfer.file = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+
+        file = self._member / COPY_FILE
+        try:
+            async with self._writing:
+                try:
+                    await in_thread(create)
+                    with self._copying() as copy:
+                        offer = await copy.write(file)
+                finally:
+                    with trio.CancelScope(shield=True):
+                        await in_thread(self._remove_file)
+            transfer.offer = offer
+            await trio.sleep_forever()
+        finally:
+            descriptor, transfer.file = transfer.file, None
+            if descriptor is not None:
+                with trio.CancelScope(shield=True):  # freeing gigabytes takes a disk seconds
+                    await in_thread(os.close, descriptor)
+
+    @contextmanager
+    def _copying(self) -> Iterator[Copy]:
         began = trio.current_time()
-        with self._store.frozen() as frozen:
-            copy = partial(copy_in_pieces, frozen, PIECE_BYTES_MAX, take)
-            name = await copy() if transfer.hashes_first else UNHASHED + secrets.token_hex(16)
-            transfer.offer = offer = SnapshotInfo.of(frozen, name)
-            transfer.notify()
-            transfer.blake3 = await copy()
-            transfer.notify()
-        info = {"index": offer.index, "term": offer.term, "size": offer.size, "blake3": transfer.blake3}
-        _log.info("snapshot_created", took_s=round(trio.current_time() - began, 2), **info)
+        with self._copier.begin("another member") as copy:
+            yield copy
+        _log.info("snapshot_created", took_s=round(trio.current_time() - began, 2), index=copy.index)
 
-    async def _pace(self, transfer: _Transfer, size: int) -> None:
-        now, factor = trio.current_time(), self._slowdown()
-        if self._bytes_per_s is not None:
-            self._allowed_at = max(now, max(self._allowed_at, transfer.piece_at) + size / max(1, self._bytes_per_s))
-            await trio.sleep_until(self._allowed_at)
-        if factor == 1 or not transfer.piece_s:
-            took_s = min(now - transfer.piece_at, 1.0)  # a longer time is an interruption
-            transfer.piece_s += (took_s - transfer.piece_s) / (32 if transfer.piece_s else 1)
-        if factor > 1:
-            await trio.sleep_until(transfer.piece_at + factor * transfer.piece_s)
-        transfer.piece_at = trio.current_time()
+    def _remove_file(self) -> None:
+        (self._member / COPY_FILE).unlink(missing_ok=True)
 
 
 def _no_such_snapshot() -> Unavailable:

@@ -24,7 +24,7 @@ import lmdb
 import msgspec
 
 from cluster.disk import FULL, allocate, free_bytes, lock_folder, sync_directory
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import HashPoint
@@ -57,12 +57,12 @@ from metaraft.storage import inspect
 from metaraft.storage.applier import DecodedEntry
 from metaraft.storage.divergence import POINT_MS, POINTS_REPORTED
 from metaraft.storage.drive_thread import DriveThread
-from metaraft.storage.frozen_database import FrozenDatabase
 from metaraft.storage.inspect import Applied, ScrubResult, check_cluster, hash_bytes
 from metaraft.storage.preview import Preview
 from metaraft.storage.quarantine import refuse_quarantined
 from metaraft.storage.read_ahead import ReadAhead
 from metaraft.storage.scrub import Scrub
+from metaraft.storage.spool import Spool, Spools
 
 _NO_END = 1 << 62
 _READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of mdb_reader_list: pid, thread, transaction
@@ -149,13 +149,14 @@ class Store:
         self._thread = DriveThread()
         self._limits = limits
         self._scans: list[None] = []  # an item for each, because threads change a list atomically
+        self.spools = Spools()
         self._read_ahead = ReadAhead(env)
         self._cached_bytes_max = cached_bytes_max()
         self._has_new_members = True
         self.pages = ColdPages()
         self.readers = Readers(tree, self.pages)
         self.map_bytes = int(env.info()["map_size"])
-        """Less than `limits.map_bytes` if the process lacks the address space."""
+        """Less than `limits.map_bytes` or its default if the process lacks the address space."""
         self.is_map_full = False
         """Whether the last transaction did not fit into the map."""
         self._scan_rows_max = max(1, limits.scan_rows_max)
@@ -292,6 +293,7 @@ class Store:
     def exchange(self, other: "Store") -> None:
         """Exchange files with a database that has equal rows, while neither applies. `other` is then only to be closed,
         once `has_scans` is false. Blocking."""
+        self.spools.fail(Unavailable("CopyStopped", "the database was compacted during its copy"))
         self._env, other._env = other._env, self._env
         self._tree, other._tree, self._gaps = other._tree, self._tree, None
         self.readers.tree = self._tree
@@ -303,7 +305,7 @@ class Store:
 
     @property
     def has_scans(self) -> bool:
-        """Whether a `reader`, a `preview` or a `frozen` database is open."""
+        """Whether a `reader`, a `preview` or a `spooled` database is open."""
         return bool(self._scans)
 
     @contextlib.contextmanager
@@ -410,6 +412,7 @@ class Store:
             except BaseException:
                 done.txn.abort()
                 raise
+            self.spools.note(done.txn.id(), done.rows.changes)
             self.scrub.commit(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
         self._set_hash, self._term, self.landmarks = done.rows.set_hash, done.term, done.landmarks
         self.points = (*self.points, *done.points)[-POINTS_REPORTED:]
@@ -529,10 +532,14 @@ class Store:
             return inspect.walk_rows(txn)
 
     @contextlib.contextmanager
-    def frozen(self) -> Iterator[FrozenDatabase]:
-        """What is applied, to be copied. Other threads may apply and query meanwhile. Raises Corrupt, OSError."""
-        with self._scan() as tree, tree.env.begin() as txn, self._read_ahead:
-            yield FrozenDatabase(tree.env, txn, self._directory, self._limits)
+    def spooled(self) -> Iterator[tuple[Tree, Spool]]:
+        """The database to be copied, and the keys that commits change from now on. Raises Corrupt, OSError."""
+        with self._scan() as tree, self.spools.spool() as spool:
+            yield tree, spool
+
+    @property
+    def directory(self) -> Path:
+        return self._directory
 
 
 def _first_rows(

@@ -1,7 +1,5 @@
 """Reads a database as a whole, without the state machine: its format, how far it is applied, and all its rows."""
 
-from collections.abc import Callable
-
 import lmdb
 import msgspec
 
@@ -92,18 +90,15 @@ def applied_landmarks(rows: Reader, stored: Stored) -> tuple[Landmark, ...]:
     return (*read_landmarks(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
-def walk_rows(
-    txn: "lmdb.Transaction[bytes]", visit: Callable[[int, bytes], object] = lambda _kind, _value: None
-) -> ScrubResult:
-    """Read all rows, and compare their set hash with the stored one, which alone reveals missing rows. `visit` gets the
-    kind and value of each replicated row. Raises Corrupt (RowRot, StoreRot, SetHashWrong)."""
+def walk_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
+    """Read all rows, and compare their set hash with the stored one, which alone reveals missing rows. Raises Corrupt
+    (RowRot, StoreRot, SetHashWrong)."""
     total = count = 0
     applied = read_applied(LmdbReader(txn))
-    for key, stored, value in checked_rows(txn):
+    for key, stored, _ in checked_rows(txn):
         if key[0] != Kind.LOCAL:
             count += 1
             total += row_hash(key, stored)
-            visit(key[0], value)
     found = hash_bytes(total % SET_HASH_MODULUS)
     if found != applied.set_hash:
         raise wrong_set_hash(applied.index, found, applied.set_hash)

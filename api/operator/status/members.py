@@ -76,6 +76,8 @@ def read(survey: Survey, report: Report) -> None:
         if member.catch_up is not None:
             text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
             report.add("degraded", text, host=member.host, node=member.name, progress=True)
+        for copy in own.copies:
+            report.add("fact", copy.describe(member.name), host=member.host, node=member.name)
         if not member.refusal and 100 * member.database_bytes > MAP_PERCENT_WARNED * member.map_bytes:
             text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)

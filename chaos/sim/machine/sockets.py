@@ -270,7 +270,6 @@ def install() -> None:
         os,
         pipe2=open_pair,
         read=_also_for_pipes(os.read, Socket.recv),
-        readv=_also_for_pipes(os.readv, lambda pipe, buffers: pipe.recv_into(buffers[0])),
         write=_also_for_pipes(os.write, Socket.send),
         close=_also_for_pipes(os.close, Socket.close),
     )

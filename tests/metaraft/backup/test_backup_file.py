@@ -30,7 +30,7 @@ def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_the_manifest_describes_the_contents(good: Path) -> None:
     read: list[int] = []
-    manifest, contents = verify(good, read.append)
+    manifest, contents = verify(good, read.append, lambda: read.append(0))
     store = open_store(good.parent / "old")
     try:
         facts = store.facts()
@@ -40,7 +40,8 @@ def test_the_manifest_describes_the_contents(good: Path) -> None:
     assert (manifest.set_hash, manifest.revision) == (facts.set_hash, facts.revision)
     assert (manifest.state_time_ms, manifest.level, manifest.schema) == (LATER_MS, facts.level, SCHEMA)
     assert manifest.rows == sum(contents.kinds.values()) == facts.rows - 2  # local rows are not replicated
-    assert sum(read) == manifest.size == good.stat().st_size - FOOTER_BYTES
+    assert sum(read[: read.index(0)]) == manifest.size == good.stat().st_size - FOOTER_BYTES
+    assert sum(read[read.index(0) :]) > 0.9 * manifest.size
     assert {disk.disk_id for disk in contents.disks} >= {disk_id(number) for number in (1, 2, 3)}
     assert ("ann", "ANNKEY") in [(key.user, key.access_key) for key in contents.access_keys]
     assert contents.kinds["access_key"] == len(contents.access_keys)

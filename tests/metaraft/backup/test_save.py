@@ -30,7 +30,8 @@ from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
-from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
+from metaraft.snapshot.copier import Copy
+from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
 from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, running_members, soon
 from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
@@ -70,13 +71,15 @@ def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def endless_first_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first snapshot is written at one byte a second, so it ends only if it is stopped."""
-    rates = iter([1])
+    """The first snapshot ends only if it is stopped."""
+    write, waits = Copy.write, [trio.sleep_forever]
 
-    def create(*arguments: Any, bytes_per_s: int, **options: Any) -> SnapshotInfo:
-        return create_snapshot(*arguments, bytes_per_s=next(rates, bytes_per_s), **options)
+    async def write_late(copy, file):
+        if waits and copy.purpose == "a backup":
+            await waits.pop()()
+        return await write(copy, file)
 
-    monkeypatch.setattr("metaraft.snapshot.snapshot_file.create_snapshot", create)
+    monkeypatch.setattr(Copy, "write", write_late)
 
 
 async def saved(
@@ -196,7 +199,7 @@ async def test_after_a_corrupt_transfer_another_member_is_tried(
 
     def flipping(descriptor: int, size: int, offset: int) -> bytes:
         data = real(descriptor, size, offset)
-        if backup_stream.BACKUP_FILE not in os.readlink(f"/proc/self/fd/{descriptor}"):
+        if f"{backup_stream.BACKUP_FILE} (deleted)" not in os.readlink(f"/proc/self/fd/{descriptor}"):
             return data
         sent.append(offset)
         return data if len(sent) > 1 else bytes([data[0] ^ 1]) + data[1:]
@@ -252,15 +255,14 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
 async def test_a_member_with_a_full_disk_refuses_and_another_one_is_tried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = []
+    write, errors = Copy.write, [OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))]
 
-    def copying(*arguments: Any, **options: Any) -> SnapshotInfo:
-        asked.append(1)
-        if len(asked) == 1:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return create_snapshot(*arguments, **options)
+    async def fail_once(copy, file):
+        if errors:
+            raise errors.pop()
+        return await write(copy, file)
 
-    monkeypatch.setattr("metaraft.snapshot.snapshot_file.create_snapshot", copying)
+    monkeypatch.setattr(Copy, "write", fail_once)
     async with running_members() as (members, client):
         await fill(client, 1)
         heard = Heard()

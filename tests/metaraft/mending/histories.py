@@ -5,7 +5,6 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import msgspec
-from blake3 import blake3
 from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, ChunkdConfig, load
@@ -21,11 +20,11 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated
 from metaraft.raft.log import Entry
-from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
 from metaraft.storage.stamp import read_stamp
 from tests.metaraft.cluster import SMALL, cluster_folder
+from tests.metaraft.snapshot.snapshot_files import create_snapshot
 
 
 @contextmanager
@@ -69,11 +68,11 @@ class History:
     def renew(self):
         """Write a new mirror, and cut the logs."""
         shutil.rmtree(self.mirror.path, ignore_errors=True)
-        with opened(self.config, self.config.member[0]) as (journal, store), store.frozen() as frozen:
-            self._stored = writer.create(self.mirror, journal.incarnation, self.index, self.term, frozen.size)
-            with (base := self.mirror.path / "base").open("r+b") as file:
-                frozen.copy_into(file.fileno())
-            finish(base, SnapshotInfo.of(frozen, blake3(base.read_bytes()[: frozen.size]).hexdigest()), "0")
+        with opened(self.config, self.config.member[0]) as (journal, store):
+            writer.create_base(self.mirror)
+            snapshot = create_snapshot(store, base := self.mirror.path / "base")
+            self._stored = writer.begin_entries(self.mirror, journal.incarnation, self.index, self.term, snapshot.size)
+            finish(base, snapshot, "0")
         writer.write_notes(self.mirror.path, writer.Notes())
         for node in self.config.member:
             with opened(self.config, node) as (journal, _):

@@ -9,10 +9,11 @@ from chunkd.store import layout
 from cluster.config import ChunkdConfig
 from cluster.disk import Disk
 from cluster.local.sections import add_section
-from metaraft.mirror import database_copy, drive, keeper, verification, writer
+from metaraft.mirror import drive, keeper, verification, writer
 from tests.metaraft.metadata import disk_id
 
 WRITE_AT = drive.write_at
+COPY_BASE = keeper.MirrorKeeper._copy_base
 
 
 def add_disk(config, number, cluster_id=None, folder=""):
@@ -32,8 +33,8 @@ def label(folder, number, cluster_id):
 
 
 class Drives:
-    """`faults` has, by the name of a disk, an error that its writes raise or an event that they wait for. Verification
-    runs in a thread, because a process takes long to start."""
+    """`faults` has, by the name of a disk, an error that its writes raise or an event that they wait for. Copy and
+    verification run in a thread, because a process takes long to start."""
 
     def __init__(self, patch):
         self.faults: dict[str, OSError | threading.Event] = {}
@@ -42,11 +43,16 @@ class Drives:
         self.writes = 0
         for module in (drive, keeper):
             patch.setattr(module, "device_of", lambda folder: folder.name if "chunk" in folder.name else "system")
-        for module in (database_copy, writer):
-            patch.setattr(module, "write_at", self._write_at)
+        patch.setattr(writer, "write_at", self._write_at)
+        patch.setattr(keeper.MirrorKeeper, "_copy_base", self._copy_base)
         patch.setattr(keeper, "verify_in_child", lambda *what: trio.to_thread.run_sync(verification.verify, *what))
         patch.setattr(keeper, "INTERVAL_S", 0.1)
         patch.setattr(keeper, "READ_FACTS_S", 0.5)
+
+    async def _copy_base(self, copy, its_drive, folder):
+        await its_drive.call(writer.create_base, folder)
+        await its_drive.call(self._write_at, base := folder.path / "base", 0, b"")
+        return await copy.write(base)
 
     def _write_at(self, file: Path, offset, data, appends=True):
         part = "entries" if offset else "base"

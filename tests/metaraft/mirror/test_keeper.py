@@ -3,7 +3,7 @@
 import errno
 import shutil
 import threading
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -30,11 +30,12 @@ from metaraft.protocol.commands.named_keys import RemoveNamedKey
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Disk
 from metaraft.rows.lmdb import DATA_FILE
+from metaraft.snapshot.copier import Copy
 from metaraft.storage.database import Store
 from tests.folders import short_folder
 from tests.metaraft.cluster import SMALL, cluster_folder, members_of, soon
 from tests.metaraft.metadata import disk_id
-from tests.metaraft.mirror.drives import Drives, add_disk, label
+from tests.metaraft.mirror.drives import COPY_BASE, Drives, add_disk, label
 from tests.polling import until
 
 SHORT_LOG = replace(SMALL, journal_segment_bytes=64 * KIB, journal_tail_bytes=256 * KIB)
@@ -180,7 +181,8 @@ async def test_the_scrub_has_a_damaged_mirror_replaced(name):
 
 
 @pytest.mark.slow
-async def test_a_child_process_verifies(monkeypatch):
+async def test_child_processes_copy_and_verify(monkeypatch):
+    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_base", COPY_BASE)
     monkeypatch.setattr(keeper, "verify_in_child", verification.verify_in_child)
     async with host_with(1) as host:
         flip((await host.mirrored()).base, 9000)
@@ -230,7 +232,29 @@ async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["copy_database", "verify_in_child", "Writer.succeed"])
+@pytest.mark.parametrize("erases", [False, True])
+async def test_only_an_erasure_during_the_copy_of_a_base_calls_for_another_one(erases, monkeypatch):
+    write, reasons = Copy.write, ["outgrown"]
+
+    async def write_beside_a_command(copy, file):
+        with suppress(Refused):
+            await host.commit(RemoveNamedKey("unwanted") if erases else Touch())
+        await until(lambda: host.member.store.applied == host.member.journal.last_index)
+        copy.has_changes = True
+        return await write(copy, file)
+
+    async with host_with(1) as host:
+        await host.mirrored()
+        await until(lambda: host.member.store.applied == host.member.journal.last_index)
+        old = host.member.mirror._current
+        monkeypatch.setattr(Copy, "write", write_beside_a_command)
+        monkeypatch.setattr(keeper.MirrorKeeper, "_reason_to_renew", lambda *_: reasons.pop() if reasons else "")
+        new = await until(lambda: host.member.mirror._current, lambda found: found not in (old, None))
+        assert (new.notes.erased_s is not None) == erases
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("step", ["Copy.write", "verify_in_child", "Writer.succeed"])
 async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, monkeypatch):
     reached = trio.Event()
 

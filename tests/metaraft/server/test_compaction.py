@@ -100,7 +100,19 @@ async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_f
             assert not (image / "store" / compaction.FOLDER).exists()
 
 
-@pytest.mark.parametrize("step", ["copy_in_pieces", "write_stamp"])
+async def test_the_rename_waits_for_another_copy():
+    async with running_members(members=1) as (members, client), trio.open_nursery() as nursery:
+        member = members.running[1]
+        with member.store.spooled() as (tree, spool):
+            nursery.start_soon(member.compaction.compact, member.ready_loop.applier)
+            await until(lambda: member.compaction._copy)
+            await fill(client, 0)
+            await until(lambda: member.compaction._copy.applied == member.store.applied)
+            assert spool.failure is None
+        await until(lambda: member.store.readers.tree is not tree)
+
+
+@pytest.mark.parametrize("step", ["verify_in_thread", "write_stamp"])
 async def test_a_full_drive_only_costs_the_copy(monkeypatch, step):
     def fail(*_):
         raise OSError(errno.ENOSPC, "full")

@@ -1,6 +1,5 @@
 """Snapshot files for tests, from a database after any commands."""
 
-import threading
 from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
@@ -8,12 +7,26 @@ from pathlib import Path
 from metaraft.backup.backup_file import finish
 from metaraft.protocol.command_and_query import Command
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.snapshot.snapshot_file import create_snapshot
+from metaraft.snapshot.copy_steps import Begin, Hash, Job, Read, Steps
+from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, SMALL, open_store, run
 from tests.metaraft.metadata import START_MS, LogEntry, batch, envelope, key_of
 
 LATER_MS = START_MS + 100_000_000
+
+
+def create_snapshot(store: Store, file: Path) -> SnapshotInfo:
+    """Copy a database that nothing changes meanwhile."""
+    file.write_bytes(b"")
+    with store.spooled() as (tree, _):
+        steps = Steps(Job(str(store.directory), str(file), 1 << 30), tree)
+        steps.run(Begin())
+        copied = steps.run(Read([], True))
+    stored = copied.stored
+    return SnapshotInfo(
+        stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), copied.size, steps.run(Hash())
+    )
 
 
 def some_snapshot(folder: Path, *, entries: int = 40, seed: int = 1, last: Sequence[Command] = ()) -> Path:
@@ -27,7 +40,7 @@ def some_snapshot(folder: Path, *, entries: int = 40, seed: int = 1, last: Seque
         store.apply(list(islice(run(seed), entries)))
         envelopes = [envelope(command, key_of(10**9 + n), LATER_MS + 5000) for n, command in enumerate(last)]
         store.apply([LogEntry(entries + 1, batch(LATER_MS, envelopes), 7)])
-        snapshot = create_snapshot(store, file, bytes_per_s=1 << 40, stop=threading.Event())
+        snapshot = create_snapshot(store, file)
     finally:
         store.close()
     finish(file, snapshot, "1.2.3")

@@ -4,7 +4,6 @@ after a valid one the process ends with a marker."""
 import contextlib
 import errno
 import itertools
-import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -31,23 +30,24 @@ from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.snapshot import fetch
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import MARKER_FILE, RestartToInstall, finish, next_file
-from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snapshot
+from metaraft.snapshot.snapshot_file import FileSink
 from metaraft.storage.applier import DiskFailed
 from tests.metaraft.databases import CLUSTER, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
+from tests.metaraft.snapshot.snapshot_files import create_snapshot
 
 ENTRIES = 80
 
 
 class Leader:
-    """A leader that responds from a file. `spoil` may change or withhold a piece (by its number); `offers` are used one
-    after the other, the last one repeatedly."""
+    """A leader of an earlier release, which sends a file. `spoil` may change or withhold a piece (by its number);
+    `offers` are used one after the other, the last one repeatedly."""
 
     def __init__(self, folder: Path) -> None:
         store = new_store(folder / "leader")
         store.apply(list(itertools.islice(run(3), ENTRIES)))
         self.file = folder / "copy"
-        self.snapshot = create_snapshot(store, self.file, bytes_per_s=1 << 40, stop=threading.Event())
+        self.snapshot = create_snapshot(store, self.file)
         self.facts = store.facts()
         store.close()
         self.offers = [self.snapshot]
@@ -198,10 +198,10 @@ async def test_the_leader_is_informed_of_a_refused_snapshot_until_it_responds(
 async def test_a_disk_error_during_verification_ends_the_member(
     leader: Leader, lagging: Lagging, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    def unreadable(file: Path, snapshot: SnapshotInfo) -> None:
+    def unreadable(*_):
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(fetch, "verify_snapshot", unreadable)
+    monkeypatch.setattr(fetch, "verify_in_thread", unreadable)
     lagging.fetcher.set_needed(2, needed=True)
     with pytest.raises(DiskFailed, match="Input/output error"):
         await lagging.fetcher.run()

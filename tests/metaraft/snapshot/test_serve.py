@@ -2,7 +2,7 @@
 
 import itertools
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import msgspec
@@ -13,17 +13,22 @@ from blake3 import blake3
 from structlog.testing import capture_logs
 
 from cluster.config import UnixAddress
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.disk import Disk
+from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import KIB, Limits
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Peer, Request
+from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, encode
-from metaraft.snapshot import serve
+from metaraft.rows.schema import STATE_KEY
+from metaraft.snapshot import fetch, serve
+from metaraft.snapshot.batches import Batch
+from metaraft.snapshot.copier import Copier, Copy
+from metaraft.snapshot.install import RestartToInstall, finish
 from metaraft.snapshot.serve import COPY_FILE, PIECE_BYTES_MAX, SnapshotServer
 from metaraft.snapshot.snapshot_file import SnapshotInfo, verify_snapshot
 from metaraft.storage.database import Store
-from metaraft.storage.frozen_database import FrozenDatabase
-from tests.metaraft.databases import new_store, run
+from tests.metaraft.databases import CLUSTER, new_store, open_store, run
 from tests.polling import until
 
 ENTRIES = 80
@@ -57,15 +62,14 @@ class World:
 
     def __init__(self, folder: Path, store: Store, limits: Limits) -> None:
         self.store = store
-        self.slowdown = 1
-        self.snapshots = SnapshotServer(store, folder, limits, slot_of=slot_of, slowdown=lambda: self.slowdown)
+        self.snapshots = SnapshotServer(Copier(store, limits), folder, slot_of=slot_of)
 
-    async def offer(self, last_index=1, slot=2, refused="", *, hash_first=False) -> SnapshotInfo:
+    async def offer(self, last_index=1, slot=2, refused="", *, in_batches=True) -> SnapshotInfo:
         """Request until there is one; the first request reports a refused one."""
 
         async def ask() -> bytes | None:
             nonlocal refused
-            wanted, refused = SnapshotRequest(last_index, refused, hash_first), ""
+            wanted, refused = SnapshotRequest(last_index, refused, takes_batches=in_batches), ""
             try:
                 return await self.snapshots.offer(request(encode(wanted), slot))
             except Unavailable as error:
@@ -89,8 +93,12 @@ class World:
         self.store.apply(list(itertools.islice(run(3), self.store.applied, self.store.applied + 5)))
 
     async def until_copies(self, count):
-        """Wait until this many read transactions are open."""
-        await until(lambda: self.store._read_ahead._scans == count)
+        """Wait until this many copies run."""
+        await until(lambda: len(self.store.spools.open) == count)
+
+    async def call(self, _slot, method, body, _deadline):
+        handlers = {Method.SNAPSHOT_OFFER: self.snapshots.offer, Method.SNAPSHOT_READ: self.snapshots.read}
+        return await handlers.get(method, self.snapshots.done)(request(body))
 
 
 @asynccontextmanager
@@ -105,45 +113,79 @@ async def serving(folder: Path, limits: Limits = FAST) -> AsyncIterator[World]:
     store.close()
 
 
-@pytest.mark.parametrize("hash_first", [False, True])
-async def test_a_snapshot_is_of_one_entry_and_is_sent_while_it_is_made(tmp_path, hash_first):
+@pytest.mark.parametrize("fault", ["none", "lost response", "damaged row", "no batch"])
+async def test_a_member_gets_the_batches_of_a_changing_database_and_installs_them(tmp_path, monkeypatch, fault):
+    monkeypatch.setattr(fetch, "RETRY_S", 0)
+    numbers, shares = [], []
+
+    async def call(slot, method, body, deadline):
+        response = await world.call(slot, method, body, deadline)
+        if method == Method.SNAPSHOT_READ and (piece := msgspec.msgpack.decode(body, type=SnapshotPiece)).length:
+            numbers.append(piece.offset)
+            shares.append(fetcher.progress(0).bytes_done)
+            if len(numbers) == 1:
+                await until(lambda: world.snapshots._transfers[2]._made > serve.PIECES_AHEAD)  # the copy waits
+                world.write()
+            if len(numbers) == 6 and fault == "lost response":
+                raise OutcomeUnknown("ConnectionLost", "the connection was lost")
+            batch = msgspec.msgpack.decode(response, type=Batch)
+            if batch.is_last and numbers.count(0) == 1 and fault == "damaged row":
+                batch.changes.append((STATE_KEY, b"no valid row"))
+                return encode(batch)
+            if len(numbers) == 6 and fault == "no batch":
+                return b"?"
+        return response
+
     async with serving(tmp_path) as world:
-        snapshot = await world.offer(hash_first=hash_first)
+        new_store((folder := tmp_path / "lagging") / "store").close()
+        Journal.create(folder / "journal", cluster_id=CLUSTER, slot=1, incarnation="i")
+        journal = Journal.open(folder / "journal", cluster_id=CLUSTER, slot=1, incarnation="i", limits=FAST)
+        fetcher = fetch.SnapshotFetcher(folder, journal, cluster_id=CLUSTER, call=call)
+        fetcher.set_needed(2, needed=True)
+        with pytest.raises(RestartToInstall):
+            await fetcher.run()
+        wanted = world.store.verify_rows()
+    assert numbers.count(0) == (1 if fault in ("none", "lost response") else 2)
+    assert max(shares) > 0
+    with closing(journal):
+        assert finish(folder, journal, Disk()).index == ENTRIES + 5
+    with closing(open_store(folder / "store")) as installed:
+        assert installed.verify_rows() == wanted
+
+
+async def test_a_member_of_an_earlier_release_gets_a_file_with_its_hash_in_the_offer(tmp_path):
+    async with serving(tmp_path) as world:
+        snapshot = await world.offer(in_batches=False)
         assert (snapshot.index, snapshot.term) == (ENTRIES, 1)
-        assert await world.read(snapshot, 0, 10)
-        await world.until_copies(1)
+        assert [file.name for file in tmp_path.iterdir()] == ["store"]
         world.write()
-        assert await world.offer(hash_first=hash_first) == snapshot
+        assert await world.offer(in_batches=False) == snapshot
         content = await world.read_all(snapshot)
-        found = snapshot.blake3 if hash_first else (await world.read(snapshot, snapshot.size, 64)).decode()
-        assert found == blake3(content).hexdigest()
-        await world.until_copies(0)
-    assert [file.name for file in tmp_path.iterdir()] == ["store"]
+        assert snapshot.blake3 == blake3(content).hexdigest()
+        assert (await world.offer(ENTRIES, in_batches=False)).index == ENTRIES + 5
     (tmp_path / "received").write_bytes(content)
     verify_snapshot(tmp_path / "received", snapshot)
 
 
-async def test_recent_pieces_can_be_read_again_and_an_older_one_needs_a_new_snapshot(tmp_path):
+async def test_recent_pieces_can_be_read_again_and_an_older_one_needs_a_new_snapshot(tmp_path, monkeypatch):
+    monkeypatch.setattr(serve, "PIECE_BYTES_MAX", 200)
     async with serving(tmp_path) as world:
         snapshot = await world.offer()
-        assert await world.read(snapshot, 16 * PIECE, 1)
-        assert await world.read(snapshot, 8 * PIECE, 1)
+        assert await world.read(snapshot, 16, 1)
+        assert await world.read(snapshot, 8, 1)
         with pytest.raises(Unavailable, match="no longer exists"):
             await world.read(snapshot, 0, 1)
         assert await world.read(await world.offer(), 0, 1)
 
 
-async def test_a_snapshot_that_is_too_old_or_was_refused_is_replaced(tmp_path: Path) -> None:
+async def test_only_a_refused_snapshot_is_replaced(tmp_path: Path) -> None:
     async with serving(tmp_path) as world:
         first = await world.offer()
         world.write()
-        second = await world.offer(last_index=ENTRIES)
-        assert second.index == ENTRIES + 5
-        assert await world.offer(last_index=ENTRIES + 2, refused=first.blake3) == second
+        assert await world.offer(last_index=ENTRIES) == first  # it ends at a later entry than its offer
+        assert await world.offer(refused=first.blake3) != first
         with pytest.raises(Unavailable, match="no longer exists"):
             await world.read(first, 0, 10)
-        assert await world.offer(refused=second.blake3) != second
-        await world.until_copies(1)
 
 
 async def test_no_snapshot_is_created_for_a_member_that_has_all_applied_entries(tmp_path: Path) -> None:
@@ -181,34 +223,15 @@ async def test_pieces_are_sent_at_the_limited_rate_to_all_members_together(tmp_p
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             for slot in (2, 3):
-                nursery.start_soon(world.read, await world.offer(slot=slot), 2 * PIECE, 1, slot)
+                nursery.start_soon(world.read, await world.offer(slot=slot), 2, 1, slot)
         assert trio.current_time() - began >= 0.29
-
-
-async def test_pieces_take_longer_by_the_factor_of_the_slowdown(tmp_path, monkeypatch, autojump_clock):
-    times = []
-
-    async def copy_in_pieces(_frozen, size, take):
-        for factor in (1, 1, 8, 8):
-            world.slowdown = factor
-            await trio.sleep(0.125)
-            await take(0, bytes(size))
-            times.append(trio.current_time())
-        ended.set()
-        return "0" * 64
-
-    monkeypatch.setattr(serve, "copy_in_pieces", copy_in_pieces)
-    async with serving(tmp_path) as world:
-        ended = trio.Event()
-        await world.offer()
-        await ended.wait()
-    assert times == [0.125, 0.25, 1.25, 2.25]
 
 
 async def test_a_snapshot_ends_when_its_requester_has_it_or_is_silent(tmp_path, clock) -> None:
     async with serving(tmp_path) as world:
         snapshot = await world.offer()
-        await world.offer(slot=3)
+        await world.read(snapshot, 0, 1)
+        await world.read(await world.offer(slot=3), 0, 1, slot=3)
         await world.until_copies(2)
         with capture_logs() as logs:
             await world.done(snapshot)
@@ -225,12 +248,12 @@ async def test_the_file_of_an_earlier_release_is_removed(tmp_path: Path) -> None
 
 
 async def test_a_failed_snapshot_is_reported_and_retried_only_after_a_while(tmp_path, monkeypatch, clock) -> None:
-    def full(_frozen):
+    def full(*_):
         raise Unavailable("NoRoom", "the drive is full")
 
     async with serving(tmp_path) as world:
         with monkeypatch.context() as patch:
-            patch.setattr(FrozenDatabase, "require_room", full)
+            patch.setattr(Copy, "send", full)
             with pytest.raises(Unavailable, match=r"could not be created.*the drive is full"):
                 await world.read(await world.offer(), 0, 1)
         with pytest.raises(Unavailable, match="could not be created"):

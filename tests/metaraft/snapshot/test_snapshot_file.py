@@ -1,12 +1,6 @@
-"""A snapshot of the open database has the rows of one index while commits go on, keeps its rate, is complete or
-missing, and is verified to its last byte and row."""
+"""A snapshot opens as a database, and is verified to its last byte and row."""
 
-import contextlib
 import itertools
-import threading
-import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import lmdb
@@ -15,17 +9,15 @@ import pytest
 from blake3 import blake3
 
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.limits import MIB
+from metaraft.rows.checksums import SET_HASH_MODULUS
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.snapshot import row_sums
-from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snapshot, require_room, verify_snapshot
+from metaraft.snapshot.snapshot_file import FileSink, require_room, verify_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.corruption import writing
-from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
+from tests.metaraft.databases import Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
-from tests.polling import PATIENCE_S, block_until
-
-FAST = 1 << 40
+from tests.metaraft.snapshot.snapshot_files import create_snapshot
 
 
 def filled(directory: Path, entries: int) -> tuple[Store, Twin]:
@@ -38,67 +30,11 @@ def filled(directory: Path, entries: int) -> tuple[Store, Twin]:
     return store, twin
 
 
-def create(store: Store, file: Path, *, bytes_per_s: int = FAST) -> SnapshotInfo:
-    return create_snapshot(store, file, bytes_per_s=bytes_per_s, stop=threading.Event())
-
-
-class HeldStop(threading.Event):
-    """A stop event that also holds the snapshot after a piece, until `released` is set."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.released = threading.Event()
-
-    def wait(self, timeout: float | None = None) -> bool:
-        stopped = super().wait(timeout)
-        assert self.released.wait(PATIENCE_S)
-        return stopped
-
-
-@contextlib.contextmanager
-def creating(store: Store, file: Path, bytes_per_s: int) -> Iterator[tuple[threading.Event, "list[SnapshotInfo]"]]:
-    """A snapshot that is being created in a thread: its stop event and its future. Its error is raised here."""
-    stop = HeldStop()
-    results: list[SnapshotInfo] = []
-    with ThreadPoolExecutor(1) as pool:
-        future = pool.submit(create_snapshot, store, file, bytes_per_s=bytes_per_s, stop=stop)
-        try:
-            block_until(lambda: future.done() or (file.exists() and file.stat().st_size))
-            assert not future.done(), future.result()
-            yield stop, results
-        finally:
-            stop.released.set()
-            results.append(future.result())
-
-
-@pytest.mark.exhaustive
-def test_a_snapshot_is_of_one_index_while_commits_go_on(tmp_path: Path) -> None:
-    store, twin = filled(tmp_path / "store", 400)
-    at_start = (store.applied, twin.set_hash)
-    with creating(store, tmp_path / "copy", 2 * MIB) as (_, results):
-        for entry in itertools.islice(run(1), 400, 600):
-            store.apply([entry])
-            twin.apply(entry)
-        meanwhile = not results
-    assert meanwhile
-    assert store.facts().set_hash == twin.set_hash
-    snapshot = results[0]
-    assert (snapshot.cluster_id, snapshot.index, snapshot.term, snapshot.set_hash) == (
-        CLUSTER,
-        at_start[0],
-        1,
-        at_start[1],
-    )
-    verify_snapshot(tmp_path / "copy", snapshot)
-    store.close()
-    assert not faults_of_file(tmp_path / "store")
-
-
 @pytest.mark.exhaustive
 def test_a_snapshot_opens_as_a_database_and_continues_like_the_first(tmp_path: Path) -> None:
     store, _ = filled(tmp_path / "store", 300)
     (tmp_path / "other").mkdir()
-    snapshot = create(store, tmp_path / "other" / DATA_FILE)
+    snapshot = create_snapshot(store, tmp_path / "other" / DATA_FILE)
     other = open_store(tmp_path / "other")
     assert other.verify_rows() == store.verify_rows()
     for entry in itertools.islice(run(1), 300, 400):
@@ -106,37 +42,6 @@ def test_a_snapshot_opens_as_a_database_and_continues_like_the_first(tmp_path: P
     assert other.facts().set_hash == store.facts().set_hash != snapshot.set_hash
     other.close()
     assert not faults_of_file(tmp_path / "other")
-
-
-@pytest.mark.exhaustive
-def test_a_snapshot_keeps_its_rate(tmp_path: Path) -> None:
-    store, _ = filled(tmp_path / "store", 600)
-    at_once = create(store, tmp_path / "copy")
-    began = time.monotonic()
-    snapshot = create(store, tmp_path / "copy", bytes_per_s=2 * at_once.size)
-    assert time.monotonic() - began >= 0.5
-    assert snapshot == at_once
-
-
-@pytest.mark.exhaustive
-def test_a_stopped_snapshot_leaves_no_file(tmp_path: Path) -> None:
-    store, _ = filled(tmp_path / "store", 600)
-    with pytest.raises(Unavailable, match="stopped"), creating(store, tmp_path / "copy", 1) as (stop, _):
-        stop.set()
-    assert not (tmp_path / "copy").exists()
-    verify_snapshot(tmp_path / "copy", create(store, tmp_path / "copy"))
-
-
-@pytest.mark.exhaustive
-def test_a_snapshot_on_a_full_disk_leaves_no_file_and_the_database_continues(tmp_path: Path) -> None:
-    store, twin = filled(tmp_path / "store", 600)
-    with files_of_at_most(MIB // 2), pytest.raises(OSError, match="File too large"):
-        create(store, tmp_path / "copy")
-    assert not (tmp_path / "copy").exists()
-    entry = next(itertools.islice(run(1), 600, 601))
-    store.apply([entry])
-    twin.apply(entry)
-    assert store.facts().set_hash == twin.set_hash
 
 
 def test_what_a_full_disk_did_not_accept_is_not_hashed(tmp_path: Path) -> None:
@@ -147,14 +52,14 @@ def test_what_a_full_disk_did_not_accept_is_not_hashed(tmp_path: Path) -> None:
         assert (sink.size, sink.blake3) == (5000, blake3(file.read()).hexdigest())
 
 
-def test_a_snapshot_without_twice_its_size_free_is_refused(tmp_path: Path) -> None:
+def test_a_snapshot_without_room_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="needs"):
         require_room(tmp_path, 1 << 60)
 
 
 def test_a_truncated_or_extended_snapshot_is_refused(tmp_path: Path) -> None:
     store, _ = filled(tmp_path / "store", 50)
-    snapshot = create(store, tmp_path / "copy")
+    snapshot = create_snapshot(store, tmp_path / "copy")
     good = (tmp_path / "copy").read_bytes()
     assert blake3(good).hexdigest() == snapshot.blake3
     for content in (good[:-1], good + b"\0", b""):
@@ -185,7 +90,7 @@ def test_corrupt_rows_in_the_source_are_detected(tmp_path: Path, change: object,
         change(txn)
     store = open_store(tmp_path / "store")
     with pytest.raises(Corrupt) as caught:
-        verify_snapshot(tmp_path / "copy", create(store, tmp_path / "copy"))
+        verify_snapshot(tmp_path / "copy", create_snapshot(store, tmp_path / "copy"))
     assert caught.value.code == code
 
 
@@ -196,22 +101,35 @@ def test_corrupt_rows_in_the_source_are_detected(tmp_path: Path, change: object,
 )
 def test_a_snapshot_that_does_not_match_its_description_is_refused(tmp_path: Path, wrong: dict[str, object]) -> None:
     store, _ = filled(tmp_path / "store", 50)
-    snapshot = create(store, tmp_path / "copy")
+    snapshot = create_snapshot(store, tmp_path / "copy")
     verify_snapshot(tmp_path / "copy", snapshot)
     with pytest.raises(TrilithError) as caught:
         verify_snapshot(tmp_path / "copy", msgspec.structs.replace(snapshot, **wrong))
     assert isinstance(caught.value, Refused if "cluster_id" in wrong else Corrupt)
 
 
-def test_several_processes_check_each_row_once(tmp_path, monkeypatch):
+@pytest.mark.parametrize("parts", [1, 3])
+def test_the_slices_of_all_parts_have_each_row_once(tmp_path, monkeypatch, parts):
     store, _ = filled(tmp_path / "store", 50)
-    snapshot, sum_of, own_parts = create(store, file := tmp_path / "copy"), row_sums._sum_of, []
+    create_snapshot(store, file := tmp_path / "copy")
+    monkeypatch.setattr(row_sums, "SLICE_ROWS", 7)
+    sums, wanted = [one for part in range(parts) for one in row_sums._slices(file, part, parts)], store.verify_rows()
+    assert sum(one.set_hash for one in sums) % SET_HASH_MODULUS == int(wanted.set_hash, 16)
+    assert sum(count for one in sums for count in one.kinds.values()) == wanted.rows
+
+
+@pytest.mark.slow
+def test_several_processes_check_the_rows_and_report_progress(tmp_path, monkeypatch):
+    store, _ = filled(tmp_path / "store", 50)
+    snapshot, reports = create_snapshot(store, file := tmp_path / "copy"), []
     monkeypatch.setattr(row_sums, "ROWS_MIN", 1)
-    monkeypatch.setattr("os.process_cpu_count", lambda: 2)
-    monkeypatch.setattr(row_sums, "_sum_of", lambda txn, *part: own_parts.append(part) or sum_of(txn, *part))
-    verify_snapshot(file, snapshot)
-    assert own_parts == [(0, 2)]
+    monkeypatch.setattr(row_sums, "whole_cores", lambda: 2)
+    with monkeypatch.context() as patch:
+        patch.setattr(row_sums, "_slices", None)
+        verify_snapshot(file, snapshot, reports.append)
+    assert len(reports) == 2
+    assert 0.9 * snapshot.size < sum(reports) <= snapshot.size
     with lmdb.open(str(file), subdir=False, lock=False, lib_version=LMDB_MAJOR) as env, env.begin(write=True) as txn:
-        txn.put([key for key, _ in txn.cursor()][21], b"a row of the child")
+        txn.put([key for key, _ in txn.cursor()][21], b"a row of a child")
     with pytest.raises(Corrupt, match="checksum"):
         verify_snapshot(file, msgspec.structs.replace(snapshot, size=file.stat().st_size))

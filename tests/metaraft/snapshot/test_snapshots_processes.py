@@ -3,6 +3,7 @@ lagging member; in the end all have the same rows, and no acknowledged write is 
 
 import itertools
 import os
+import shutil
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ import trio
 from cluster.config import FILE_NAME, Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import KIB, MIB, Limits, Timings
+from metaraft.members.operator import connected
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import Touch
@@ -24,7 +26,8 @@ from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
-from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, processes_of, soon
+from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
+from tests.metaraft.members.loaded_members import run_replacement
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
 from tests.patience import PATIENT
 from tests.polling import until
@@ -179,10 +182,10 @@ def loaded(world: World):
 
 
 LAGGING = [
-    "before metaraft.snapshot.snapshot_file:FileSink.write",
-    "after metaraft.snapshot.snapshot_file:FileSink.write",
-    "before metaraft.snapshot.snapshot_file:FileSink.sync",
-    "before metaraft.snapshot.fetch:verify_snapshot",
+    "before metaraft.snapshot.fetch:write_batches",
+    "after metaraft.snapshot.batches:_write",
+    "after metaraft.snapshot.fetch:write_batches",
+    "before metaraft.snapshot.fetch:verify_in_thread",
     "before metaraft.snapshot.fetch:mark",
     "before metaraft.snapshot.install:write_all",
     "after metaraft.snapshot.install:write_all",
@@ -202,10 +205,10 @@ INSTALLING = [
 """Points at its next start."""
 
 SENDING = [
-    "before metaraft.snapshot.serve:copy_in_pieces",
+    "before metaraft.snapshot.copy_steps:Steps._read",
     "before metaraft.snapshot.serve:_Transfer.add",
     "before metaraft.snapshot.serve:_Transfer.read",
-    "after metaraft.storage.frozen_database:FrozenDatabase.copy_into",
+    "after metaraft.snapshot.copy_steps:Steps._read",
     "before metaraft.snapshot.serve:SnapshotServer.done",
 ]
 """Points at the source."""
@@ -292,6 +295,32 @@ async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_th
             await until(world.client.status, lambda found: "no room to keep its log" in str(found[slot - 1]))
         await world.comes_back()
         assert world.installed(slot)
+
+
+async def test_a_member_is_replaced_under_writes_while_the_maps_are_nearly_full():
+    """With one long transaction for the copy, the source's map would be full after a few dozen of these writes."""
+    limits = msgspec.structs.replace(LIMITS, map_bytes=24 * MIB, snapshot_bytes_per_s=8 * MIB)
+    async with running(limits) as world:
+        slot = await world.leader() % 3 + 1
+        for number in itertools.count():
+            if max(one.database_bytes for one in await world.client.status()) >= 0.85 * limits.map_bytes:
+                break
+            await world.client.commit(CreateBucket(f"b{number}", "owner", Replicated(3)), deadline=soon())
+            for name in "abcd":
+                await world.client.commit(SetBucketSetting(f"b{number}", name, bytes(60_000)), deadline=soon())
+        await world.processes.kill(slot)
+        node = world.config.member[slot - 1]
+        shutil.rmtree(world.config.path(node.directory))
+
+        def start(text):
+            if f"start {node.name} now" in text and slot not in world.processes.running:
+                world.processes.start(slot)
+
+        async with loaded(world), connected(world.config, identity(world.config, "operator")) as operator:
+            await run_replacement(operator, world.config, node, start)  # the load raises a refusal
+        await world.comes_back()
+        assert world.installed(slot)
+        assert "snapshot_failed" not in "".join(map(world.processes.log, (1, 2, 3)))
 
 
 @pytest.mark.long

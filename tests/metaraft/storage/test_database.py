@@ -14,7 +14,7 @@ import lmdb
 import msgspec
 import pytest
 
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, Limits
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -422,7 +422,7 @@ def test_the_kernel_reads_ahead_only_while_all_rows_are_read_and_fit_into_memory
 
     store = new_store(tmp_path / "s")
     assert not reads_ahead()
-    with store.frozen():
+    with store._read_ahead:
         store.scrub.piece(1.0)
         assert reads_ahead() == fits
     assert not reads_ahead()
@@ -431,14 +431,10 @@ def test_the_kernel_reads_ahead_only_while_all_rows_are_read_and_fit_into_memory
         assert reads_ahead() == fits
 
 
-def test_a_copy_must_end_before_the_pages_that_it_pins_fill_the_map(tmp_path):
+@pytest.mark.parametrize(("drive_gib", "map_gib"), [(100, 1024), (3000, 6000), (1 << 20, 16 * 1024)])
+def test_the_map_follows_the_size_of_the_drive(tmp_path, monkeypatch, drive_gib, map_gib):
     Store.create(tmp_path / "s", cluster_id=CLUSTER, limits=SMALL)
-    store = Store.open(tmp_path / "s", cluster_id=CLUSTER, limits=Limits(map_bytes=MIB))
-    store.apply([BUCKET])
-    with store.frozen() as frozen:
-        while store.used_bytes <= 0.9 * MIB:
-            frozen.require_room()
-            store.apply([put_entry(store.applied + 1, b"1")])
-        with pytest.raises(Unavailable, match="map_bytes"):
-            frozen.require_room()
-    store.close()
+    usage = shutil.disk_usage(tmp_path)._replace(total=drive_gib * GIB)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
+    with closing(Store.open(tmp_path / "s", cluster_id=CLUSTER)) as store:
+        assert store.map_bytes == map_gib * GIB

@@ -1,0 +1,221 @@
+"""Copies the database of a running member: for another member, a backup, a mirror or a compaction.
+
+* The copy is read in short transactions (`metaraft.snapshot.batches`). LMDB reuses no page that a transaction can see,
+  so one long transaction would make the file grow by all that is written meanwhile.
+* The member notes the keys that its commits change (`metaraft.storage.spool`). Each step begins a transaction, takes
+  the keys up to that transaction, and reads them with the next rows. Their pages were just written, and so are cached.
+* A child process runs the steps, because a thread would compete with requests for the interpreter lock at each row. Its
+  crash only fails the copy. A small database is copied in a thread.
+* Copies run at full speed unless commits are slow (`metaraft.server.slowdown`). All together keep
+  `limits.snapshot_bytes_per_s`, if that is set.
+"""
+
+import math
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+import trio
+
+from cluster.errors import Unavailable, from_wire
+from cluster.limits import KIB, MIB, Limits
+from cluster.memory import memory_budget
+from cluster.tasks import cancel_after, in_thread, open_tasks
+from metaraft.protocol.messages import CopyProgress, CopyPurpose
+from metaraft.rows.tree import Tree
+from metaraft.snapshot import copy_steps
+from metaraft.snapshot.copy_steps import LENGTH, Begin, Copied, Failed, Hash, Job, Read, Request, Result, Steps, encode
+from metaraft.snapshot.snapshot_file import SYNC_BYTES, SnapshotInfo
+from metaraft.storage.database import Store
+from metaraft.storage.spool import Spool
+
+THREAD_BYTES_MAX = 2 * MIB
+"""Copying or verifying such a database takes less time than starting a process for it (chosen)."""
+
+_EXIT_S = 1.0  # a process cannot be killed while it waits for a drive
+
+type _Run = Callable[[Request], Awaitable[Result]]
+
+_decode: Callable[[bytearray], Result | Failed] = msgspec.msgpack.Decoder(int | Copied | str | Failed).decode
+
+
+class Copier:
+    """The copies of one member's database. They take `slowdown()` times as long as they could."""
+
+    def __init__(self, store: Store, limits: Limits, slowdown: Callable[[], int] = lambda: 1) -> None:
+        self.store = store
+        self.copies: list[Copy] = []
+        self._bytes_per_s = limits.snapshot_bytes_per_s
+        self._slowdown = slowdown
+        self._allowed_at = 0.0  # when the rate allows the next step
+
+    @contextmanager
+    def begin(self, purpose: CopyPurpose) -> Iterator["Copy"]:
+        """A copy, which the status shows as long as the context lasts."""
+        self.copies.append(copy := Copy(self, purpose))
+        try:
+            yield copy
+        finally:
+            self.copies.remove(copy)
+
+    def progress(self) -> tuple[CopyProgress, ...]:
+        return tuple(CopyProgress(one.purpose, one.step, int(100 * one.share)) for one in self.copies)
+
+    async def rest(self, began: float, size: int = 0, *, yields: bool = True) -> None:
+        """Wait after a step that has begun at this time and has moved `size` bytes."""
+        now = trio.current_time()
+        until = now + yields * (self._slowdown() - 1) * min(now - began, 1.0)  # a longer time is an interruption
+        if self._bytes_per_s is not None and size:
+            self._allowed_at = max(self._allowed_at, began) + size / max(1, self._bytes_per_s)
+            until = max(until, self._allowed_at)
+        await trio.sleep_until(until)
+
+
+class Copy:
+    """One copy. `write` and `send` raise Corrupt for a damaged database, and Unavailable (Overloaded: the changes
+    outrun the copy; CopyFailed: the child process has ended; CopyStopped: the database was compacted)."""
+
+    def __init__(self, copier: Copier, purpose: CopyPurpose) -> None:
+        self._copier = copier
+        self.purpose = purpose
+        self.step: Literal["copy", "check", "send"] = "copy"
+        self.share = 0.0
+        """The part of the step that is done."""
+        self.index = copier.store.applied
+        """The copy ends at this entry or at a later one."""
+        self.size = 0
+        """The bytes in the file so far."""
+        self.has_changes = False
+        """Whether rows were changed in the copy, so that its free pages may have their former content."""
+
+    async def write(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
+        """Make an empty file a synced copy, whose rows the caller must verify. Its BLAKE3 is read from the drive, if
+        the caller `hashes`. A drive that the member must not depend on has `hang_s` for each step, and only a child
+        process touches it. Also raises OSError, Unavailable (DriveHangs)."""
+        batch_bytes = memory_budget.size(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
+        async with self._started(str(file), batch_bytes, hang_s) as (run, spool):
+            last, digest = await self._copy(run, spool, batch_bytes, None), ""
+            while hashes and not digest:
+                began, digest = trio.current_time(), str(await run(Hash()))
+                await self._copier.rest(began)
+        stored = last.stored
+        return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), last.size, digest)
+
+    async def send(self, batch_bytes: int, take: Callable[[bytes], Awaitable[None]]) -> None:
+        """Call `take` with each encoded `Batch`. Also raises as `take`."""
+        async with self._started("", batch_bytes, math.inf) as (run, spool):
+            await self._copy(run, spool, batch_bytes, take)
+
+    def begin_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
+        """Returns a function by which any thread reports that so many more of the `total` bytes are done."""
+        self.step, self.share = step, 0.0
+
+        def advance(count: int) -> None:
+            self.share = min(1.0, self.share + count / total)
+
+        return advance
+
+    async def _copy(
+        self, run: _Run, spool: Spool, batch_bytes: int, take: Callable[[bytes], Awaitable[None]] | None
+    ) -> Copied:
+        has_backlog = False
+        while True:
+            began, transaction = trio.current_time(), await run(Begin())
+            assert isinstance(transaction, int)
+            keys, is_all = spool.take(transaction, 0 if has_backlog else batch_bytes // 4)
+            copied = await run(Read(keys, is_all))
+            assert isinstance(copied, Copied)
+            self.index, self.share, self.size = copied.stored.index, copied.share, copied.size
+            self.has_changes |= copied.changes > 0
+            has_backlog = copied.has_backlog
+            await self._copier.rest(began, copied.row_bytes, yields=is_all and not has_backlog)
+            if take is not None:
+                await take(copied.batch)
+            if copied.is_last:
+                return copied
+
+    @asynccontextmanager
+    async def _started(self, file: str, batch_bytes: int, hang_s: float) -> AsyncIterator[tuple[_Run, Spool]]:
+        store = self._copier.store
+        job = Job(str(store.directory), file, batch_bytes)
+        with store.spooled() as (tree, spool):
+            is_small = store.tree_bytes <= THREAD_BYTES_MAX and hang_s == math.inf
+            async with _in_thread(job, tree) if is_small else _in_child(job, store.lock_table, hang_s) as run:
+                yield partial(_unless_failed, spool, run), spool
+
+
+async def _unless_failed(spool: Spool, run: _Run, request: Request) -> Result:
+    """After a compaction the child may have read another file, so neither its result nor its error counts."""
+    try:
+        return await run(request)
+    finally:
+        if spool.failure is not None and type(request) is not Hash:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            raise spool.failure
+
+
+@asynccontextmanager
+async def _in_thread(job: Job, tree: Tree) -> AsyncIterator[_Run]:
+    steps = Steps(job, tree)
+    try:
+        yield lambda request: in_thread(steps.run, request)
+    finally:
+        steps.close()
+
+
+@asynccontextmanager
+async def _in_child(job: Job, table: int | None, hang_s: float) -> AsyncIterator[_Run]:
+    async def run(request: Request) -> Result:
+        result: Result | Failed | None = None
+        async with open_tasks() as nursery:
+            if hang_s < math.inf:
+                nursery.start_soon(cancel_after, nursery.cancel_scope, hang_s)
+            result = await _call(stream, request)
+            nursery.cancel_scope.cancel()
+        if result is None:
+            raise Unavailable("DriveHangs", f"the drive of {job.file} hangs")
+        if isinstance(result, Failed):
+            raise from_wire(result.error) if result.error else OSError(result.errno, result.text)
+        return result
+
+    ours, theirs = socket.socketpair()
+    with ExitStack() as undo, theirs:
+        undo.callback(ours.close)
+        socket.send_fds(ours, [b"\0"], [] if table is None else [table])
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+        arguments = copy_steps.__name__, str(theirs.fileno()), msgspec.json.encode(job).decode()
+        child = await trio.lowlevel.open_process(
+            [sys.executable, "-P", "-m", *arguments], stdin=subprocess.DEVNULL, pass_fds=[theirs.fileno()]
+        )
+        undo.pop_all()
+    try:
+        yield run
+    finally:
+        stream.socket.close()
+        with trio.move_on_after(_EXIT_S, shield=True):
+            await child.wait()
+        child.kill()
+        with trio.move_on_after(_EXIT_S, shield=True):
+            await child.wait()
+
+
+async def _call(stream: trio.SocketStream, request: Request) -> Result | Failed:
+    async def receive(size: int) -> bytearray:
+        received = bytearray()
+        while len(received) < size:
+            if not (more := await stream.receive_some(size - len(received))):
+                raise trio.BrokenResourceError
+            received += more
+        return received
+
+    try:
+        await stream.send_all(LENGTH.pack(len(encoded := encode(request))) + encoded)
+        return _decode(await receive(*LENGTH.unpack(await receive(LENGTH.size))))
+    except trio.BrokenResourceError as error:
+        raise Unavailable("CopyFailed", "the process that copies the database has ended") from error

@@ -1,0 +1,240 @@
+"""A copy of a changing database equals the database at one entry, pins none of its pages, and may fail at any step."""
+
+import itertools
+import signal
+from contextlib import closing, suppress
+from random import Random
+
+import pytest
+import trio
+
+from cluster.errors import Corrupt, Unavailable
+from cluster.limits import KIB, MIB, Limits
+from metaraft.backup.backup_file import finish, verify
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.messages import CopyProgress
+from metaraft.rows import ordered_rows
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.snapshot import batches, copier
+from metaraft.snapshot.copier import Copier
+from metaraft.snapshot.snapshot_file import verify_snapshot
+from metaraft.storage import spool
+from tests.metaraft.databases import SMALL, faults_of_file, new_store, open_store, run
+from tests.metaraft.full_disk import files_of_at_most
+from tests.metaraft.metadata import COPIES, START_MS, LogEntry, batch, envelope, key_of, put
+
+
+class Killed(Exception):
+    pass
+
+
+class Source:
+    """A database that takes the entries of a seed. `on_step` is called before and after each step of its copy."""
+
+    def __init__(self, folder, patch, seed=1, entries=100, batch_bytes=16 * KIB):
+        self.folder, self.store, self.seed = folder, new_store(folder / "store"), seed
+        self.log = list(itertools.islice(run(seed), entries + 100))
+        self.store.apply(self.log[:entries])
+        self.hashes = {entries: self.store.facts().set_hash}
+        self.on_step, self.children = lambda: None, []
+        self.file = folder / "copy" / DATA_FILE
+        self.file.parent.mkdir()
+        step, open_process = copier._unless_failed, trio.lowlevel.open_process
+
+        async def watched_step(*arguments):
+            self.on_step()
+            result = await step(*arguments)
+            self.on_step()
+            return result
+
+        async def open_child(*arguments, **options):
+            self.children.append(await open_process(*arguments, **options))
+            return self.children[-1]
+
+        patch.setattr(copier, "_unless_failed", watched_step)
+        patch.setattr(copier, "SYNC_BYTES", batch_bytes)
+        patch.setattr(trio.lowlevel, "open_process", open_child)
+
+    def write(self, count=1):
+        self.store.apply(self.log[self.store.applied :][:count] or self.log[:1])
+        self.hashes[self.store.applied] = self.store.facts().set_hash
+
+    async def copy(self, **options):
+        self.file.write_bytes(b"")
+        with Copier(self.store, SMALL).begin("a backup") as copy:
+            return await copy.write(self.file, **options)
+
+    def check(self, snapshot):
+        verify_snapshot(self.file, snapshot)
+        assert snapshot.set_hash == self.hashes[snapshot.index]
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.exhaustive) for seed in range(2, 6))])
+@pytest.mark.slow
+async def test_after_a_kill_at_any_step_the_next_copy_has_the_set_hash_of_its_source(tmp_path, monkeypatch, seed):
+    """Each attempt is killed one step later than the last, together with its member, which then starts again."""
+    source, random = Source(tmp_path, monkeypatch, seed, entries=40, batch_bytes=8 * KIB), Random(seed)
+
+    def on_step():
+        if next(steps) == fatal:
+            raise Killed
+        if random.random() < 0.2:
+            source.write()
+
+    source.on_step = on_step
+    for fatal in itertools.count():  # noqa: B007 - `on_step` reads it
+        steps = itertools.count()
+        with suppress(Killed):
+            snapshot = await source.copy()
+            break
+        assert not source.store.has_scans
+        source.store.close()
+        source.store = open_store(tmp_path / "store")
+    assert fatal > 12
+    source.check(snapshot)
+    with closing(open_store(source.file.parent)) as other, closing(source.store):
+        for store in (other, source.store):
+            store.apply(source.log)
+        assert other.verify_rows() == source.store.verify_rows()
+    assert not faults_of_file(source.file.parent)
+
+
+@pytest.mark.parametrize("is_cold", [False, True])
+@pytest.mark.parametrize("entries_per_step", [1, 20])
+async def test_a_copy_under_writes_is_a_backup_file_of_one_entry(tmp_path, monkeypatch, entries_per_step, is_cold):
+    monkeypatch.setattr(batches, "cached_bytes_max", lambda: 0 if is_cold else 1 << 40)
+    source = Source(tmp_path, monkeypatch)
+    source.on_step = lambda: source.write(entries_per_step)
+    source.check(snapshot := await source.copy())
+    assert snapshot.index > 100
+    assert finish(source.file, snapshot, "1") == verify(source.file)[0]
+
+
+async def test_the_set_hash_reveals_a_change_that_the_copy_has_missed(tmp_path, monkeypatch):
+    source = Source(tmp_path, monkeypatch)
+    source.on_step = source.write
+    monkeypatch.setattr(spool.Spool, "add", lambda *_: None)
+    with pytest.raises(Corrupt, match="set hash"):
+        source.check(await source.copy())
+
+
+def test_a_spool_has_the_keys_of_a_commit_that_began_before_it_and_keeps_those_of_later_commits():
+    spools = spool.Spools()
+    spools.note(7, [(b"a", 0)])
+    with spools.spool() as one:
+        spools.note(8, [(b"b", 0)])
+        for transaction, wanted in ((6, []), (7, [[b"a"]]), (8, [[b"b"]])):
+            keys, is_all = one.take(transaction, MIB)
+            assert ([*map(spool.decode_keys, keys)], is_all) == (wanted, True)
+
+
+async def test_changes_that_outrun_the_copy_end_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(spool, "BYTES_MAX", 2 * KIB)
+    source = Source(tmp_path, monkeypatch)
+    source.on_step = lambda: source.write(50)
+    with pytest.raises(Unavailable, match="faster than it can be copied"):
+        await source.copy()
+
+
+async def test_a_compaction_ends_the_copy(tmp_path, monkeypatch):
+    source = Source(tmp_path, monkeypatch)
+    await source.copy()
+    other = open_store(source.file.parent)
+    source.file, source.on_step = tmp_path / "second", lambda: source.store.exchange(other)
+    with pytest.raises(Unavailable, match="compacted"):
+        await source.copy()
+
+
+async def test_a_full_drive_fails_only_the_copy(tmp_path, monkeypatch):
+    source = Source(tmp_path, monkeypatch)
+    with files_of_at_most(64 * KIB), pytest.raises(OSError, match=r"File too large|No space"):
+        await source.copy()
+    source.write()
+    source.check(await source.copy())
+
+
+@pytest.mark.slow
+async def test_a_child_process_that_dies_or_hangs_fails_only_its_copy(tmp_path, monkeypatch):
+    source = Source(tmp_path, monkeypatch)
+    monkeypatch.setattr(copier, "THREAD_BYTES_MAX", 0)
+    monkeypatch.setattr(copier, "_EXIT_S", 0.1)
+    steps = itertools.count()
+    source.on_step = lambda: next(steps) == 5 and source.children[-1].kill()  # in its second transaction
+    with pytest.raises(Unavailable, match="has ended"):
+        await source.copy()
+    await source.children[-1].wait()
+    assert source.store.release_dead_readers()
+    source.on_step = lambda: source.children[-1].send_signal(signal.SIGSTOP)
+    with pytest.raises(Unavailable, match="hangs"):
+        await source.copy(hang_s=0.1)
+    assert await source.children[-1].wait() == -signal.SIGKILL
+    source.on_step = source.write
+    source.check(await source.copy())
+
+
+@pytest.mark.slow
+async def test_during_a_copy_the_source_grows_by_under_2_kb_for_each_put(tmp_path, monkeypatch):
+    source, random, numbers = (
+        Source(tmp_path, monkeypatch, entries=0, batch_bytes=64 * KIB),
+        Random(1),
+        itertools.count(),
+    )
+    store, puts = source.store, 0
+
+    def commit(*commands):
+        envelopes = [envelope(one, key_of(next(numbers)), START_MS + 5000) for one in commands]
+        store.apply([LogEntry(store.applied + 1, batch(START_MS, envelopes))])
+        source.hashes[store.applied] = store.facts().set_hash
+
+    def write(count=5):
+        nonlocal puts
+        puts += count
+        commit(*[put(random.randbytes(31).hex(), bytes(300)) for _ in range(count)])
+
+    commit(CreateBucket("b", "o", COPIES))
+    for _ in range(20):
+        write(100)
+    source.on_step, before, puts = write, store.used_bytes, 0
+    source.check(await source.copy())
+    assert puts > 250
+    assert (store.used_bytes - before) / puts < 2000
+
+
+async def test_all_pages_are_requested_before_their_rows_are_read(tmp_path, monkeypatch):
+    source, requested = Source(tmp_path, monkeypatch), set()
+    monkeypatch.setattr(ordered_rows, "_LEAVES", 4)
+    monkeypatch.setattr(ordered_rows.OrderedRows, "_request", lambda _, pages: requested.update(pages))
+    with source.store.spooled() as (tree, _), tree.env.begin() as txn:
+        leaves = list(tree.leaves(tree.root(txn.id()), b""))
+        for key, _ in ordered_rows.OrderedRows(tree, txn).rows(b""):
+            assert {number for low, number in leaves if low <= key} <= requested
+        assert len(requested) == txn.stat()["leaf_pages"] + txn.stat()["overflow_pages"]
+
+
+async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path, autojump_clock):
+    with closing(new_store(tmp_path / "store")) as store:
+        for limits, factor, ends in (
+            (SMALL, 1, [1, 2]),
+            (SMALL, 8, [8, 16]),
+            (Limits(snapshot_bytes_per_s=10), 1, [3, 6]),
+        ):
+            copies, start = Copier(store, limits, factor.__int__), trio.current_time()
+            for end in ends:
+                began = trio.current_time()
+                await trio.sleep(1)
+                await copies.rest(began, 30)
+                assert trio.current_time() - start == end
+
+
+async def test_a_copy_reports_its_progress(tmp_path, monkeypatch):
+    source, seen = Source(tmp_path, monkeypatch), []
+    copies = Copier(source.store, SMALL)
+    source.on_step = lambda: seen.append(copies.progress()[0].percent)
+    source.file.touch()
+    with copies.begin("a mirror") as copy:
+        await copy.write(source.file)
+        copy.begin_step("check", 8)(2)
+        assert copies.progress() == (CopyProgress("a mirror", "check", 25),)
+    assert (seen[0], seen[-1], copies.progress()) == (0, 100, ())
+    assert seen == sorted(seen)
+    assert len(set(seen)) > 4
