@@ -45,13 +45,13 @@ class Upkeep:
                 await self._update_tables()
 
     async def _pause(self) -> None:
-        """Wait for the next turn. A drive that sleeps gets none, unless it needs room."""
+        """Wait for the next turn. A drive that sleeps gets none, unless it needs room or has a table to save."""
         while True:
             with trio.move_on_after(UPKEEP_S):
                 await self._became_low.wait()
             self._became_low = trio.Event()
             self._close_sources()
-            if self._is_low or not self._threads.budget.is_asleep:
+            if self._is_low or self._store.packs.is_save_due or not self._threads.budget.is_asleep:
                 return
 
     def note_space(self, *, is_low: bool) -> None:

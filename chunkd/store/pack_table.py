@@ -23,7 +23,7 @@ from chunkd.store.trash import HOUR_S, is_expired
 GROUPS = 4096
 """The entries of a space lie in this many arrays, by the first bits of the id, so that an insertion moves few bytes."""
 
-_ENTRY = struct.Struct("=32sIII")  # chunk id, pack, offset, length
+TABLE_ENTRY = struct.Struct("=32sIII")  # chunk id, pack, offset, length
 
 
 class Pack(msgspec.Struct, array_like=True):
@@ -61,7 +61,7 @@ def group_of(name: Name) -> int:
 
 def find_in(entries: Entries, name: Name) -> Record | None:
     """A chunk's record among the entries of its group."""
-    return _decode(name[0], entries[locate(entries, _ENTRY.size, name[1])])
+    return _decode(name[0], entries[locate(entries, TABLE_ENTRY.size, name[1])])
 
 
 class PackTable:
@@ -98,7 +98,7 @@ class PackTable:
         found: list[bytes] = []
         for group in filter(self.groups.__contains__, range(group_of((space, after)), (space + 1) * GROUPS)):
             with self.guard:
-                ids = ids_after(self.groups[group], _ENTRY.size, after)
+                ids = ids_after(self.groups[group], TABLE_ENTRY.size, after)
                 found += islice((one for one in ids if (space, one) not in self.corrupt), limit - len(found))
             if len(found) == limit:
                 break
@@ -108,12 +108,12 @@ class PackTable:
         """The records in these packs. This searches the whole table."""
         for group in list(self.groups) if packs else ():
             entries = bytes(self.groups[group])
-            numbers = memoryview(entries).cast("I")[ID_BYTES // 4 :: _ENTRY.size // 4].tolist()
+            numbers = memoryview(entries).cast("I")[ID_BYTES // 4 :: TABLE_ENTRY.size // 4].tolist()
             for number in packs & set(numbers):
                 at = -1
                 for _ in range(numbers.count(number)):
                     at = numbers.index(number, at + 1)
-                    chunk_id, _, offset, length = _ENTRY.unpack_from(entries, at * _ENTRY.size)
+                    chunk_id, _, offset, length = TABLE_ENTRY.unpack_from(entries, at * TABLE_ENTRY.size)
                     yield Record(number, offset, length, (group // GROUPS, chunk_id))
 
     def enter(self, record: Record, *, is_corrupt: bool = False) -> None:
@@ -121,14 +121,14 @@ class PackTable:
         name = record.name
         with self.guard:
             entries = self.groups.setdefault(group_of(name), bytearray())
-            place = locate(entries, _ENTRY.size, name[1])
+            place = locate(entries, TABLE_ENTRY.size, name[1])
             other = _decode(name[0], entries[place])
             if other == record:
                 return
             if other is not None and (name not in self.corrupt, other) > (not is_corrupt, record):
                 self._drop(record, None if is_corrupt else other)
                 return
-            entries[place] = _ENTRY.pack(name[1], record.pack, record.offset, record.length)
+            entries[place] = TABLE_ENTRY.pack(name[1], record.pack, record.offset, record.length)
             self.changes += 1
             was_corrupt = self.corrupt.pop(name, None) is not None
             if is_corrupt:
@@ -153,8 +153,8 @@ class PackTable:
         """Add the saved entries of a group to the records that were stored since the start."""
         with self.guard:
             stored, self.groups[group] = self.groups.get(group, b""), entries
-            self._entries += (len(entries) - len(stored)) // _ENTRY.size
-            for chunk_id, pack, offset, length in _ENTRY.iter_unpack(stored):
+            self._entries += (len(entries) - len(stored)) // TABLE_ENTRY.size
+            for chunk_id, pack, offset, length in TABLE_ENTRY.iter_unpack(stored):
                 name = group // GROUPS, chunk_id
                 self.enter(Record(pack, offset, length, name), is_corrupt=self.corrupt.pop(name, None) is not None)
 
@@ -162,7 +162,7 @@ class PackTable:
         """Remove a record if the table has it, without a mark."""
         with self.guard:
             entries = self.groups.get(group_of(record.name), bytearray())
-            place = locate(entries, _ENTRY.size, record.name[1])
+            place = locate(entries, TABLE_ENTRY.size, record.name[1])
             if _decode(record.name[0], entries[place]) == record:
                 del entries[place]
                 self.corrupt.pop(record.name, None)
@@ -217,5 +217,5 @@ class PackTable:
 def _decode(space: int, entry: Entries) -> Record | None:
     if not entry:
         return None
-    chunk_id, pack, offset, length = _ENTRY.unpack(entry)
+    chunk_id, pack, offset, length = TABLE_ENTRY.unpack(entry)
     return Record(pack, offset, length, (space, chunk_id))

@@ -72,6 +72,12 @@ class Packs:
             self._saved = None
             self._loaded.set()
 
+    @property
+    def is_save_due(self) -> bool:
+        """Whether the saved table lacks so many changes that the next start would be slow."""
+        has_changed = self.table.changes >= max(SAVE_CHANGES_MIN, self.table.count * SAVE_SHARE)
+        return has_changed and self.is_loaded and self.folder.health.state == "ok"
+
     def require_loaded(self) -> None:
         """Raises Unavailable (Loading)."""
         if not self.is_loaded and not self._loaded.wait(self._wait_until - time.monotonic()):
@@ -254,8 +260,7 @@ class Packs:
         with folder.changing:
             self.loader.refresh()
             folder.write_marks()
-            is_due = table.changes >= max(SAVE_CHANGES_MIN, table.count * SAVE_SHARE)
-            if is_due and has_room and folder.health.state == "ok":
+            if self.is_save_due and has_room:
                 table.changes = 0
                 with folder.optional("saving the table"), folder.capacity.resizing(self._layout.table):
                     # Logs become durable first, so that no later mark lies before the length that the table notes.

@@ -7,9 +7,10 @@ random order, because the fill and the order of the pages decide what a copy of 
 
 import hashlib
 import os
+import time
 from array import array
-from collections.abc import Callable, Sequence
-from itertools import batched
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 
@@ -23,8 +24,19 @@ from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, first_version
 from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import ID_BYTES, chunk_id, hash_block
 from chunkd.store.layout import Layout, make_pack_folder
-from chunkd.store.pack_format import PAGE_BYTES, SALT_BYTES, PackId, Record, encode_entry, encode_head, encode_index
+from chunkd.store.pack_format import (
+    PAGE_BYTES,
+    SALT_BYTES,
+    PackId,
+    Record,
+    encode_entry,
+    encode_head,
+    encode_index,
+    record_bytes,
+)
+from chunkd.store.pack_table import TABLE_ENTRY, Pack, PackTable, group_of
 from chunkd.store.pack_writer import PACK_RECORDS_MAX
+from chunkd.store.saved_table import save_table
 from cluster.config import Config, MirrorConfig
 from cluster.disk import Disk
 from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Parts, Version
@@ -82,8 +94,8 @@ def _write_packs(config: Config, objects: int) -> bytes:
     for layout in layouts:
         make_pack_folder(Disk(), layout)
     ids = bytearray(ID_BYTES)
-    for at, numbers in enumerate(batched(range(1, objects), PACK_RECORDS_MAX, strict=False)):
-        pack, data, entries = PackId(_FIRST_PACK + at, Random(at).randbytes(SALT_BYTES)), bytearray(), bytearray()
+    for pack, numbers in _packs(objects):
+        data, entries = bytearray(), bytearray()
         for number in numbers:
             hashes = hash_block(content := content_of(number))
             ids += (name := chunk_id(OBJECT_BYTES, hashes))
@@ -95,7 +107,32 @@ def _write_packs(config: Config, objects: int) -> bytes:
             layouts[0].pack(pack, suffix).write_bytes(body)
             for layout in layouts[1:]:
                 os.link(layouts[0].pack(pack, suffix), layout.pack(pack, suffix))
+    _save_table(layouts, objects, bytes(ids))
     return bytes(ids)
+
+
+def _save_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
+    """Write the table of the chunks. A daemon would need 20 µs for each chunk to derive it from the indexes."""
+    table, size = PackTable(0, time.time), record_bytes(OBJECT_BYTES)
+    groups = defaultdict[int, bytearray](bytearray)
+    for pack, numbers in _packs(objects):
+        table.packs[pack.number] = Pack(pack, layouts[0].pack(pack).stat().st_size, size * len(numbers))
+        for at, number in enumerate(numbers):
+            name = ids[number * ID_BYTES : (number + 1) * ID_BYTES]
+            groups[group_of((DEFAULT_SPACE, name))] += TABLE_ENTRY.pack(name, pack.number, at * size, OBJECT_BYTES)
+    while groups:
+        group, entries = groups.popitem()
+        starts = range(0, len(entries), TABLE_ENTRY.size)
+        table.groups[group] = bytearray().join(sorted(entries[at : at + TABLE_ENTRY.size] for at in starts))
+    for layout in layouts:
+        save_table(Disk(), layout, table)
+
+
+def _packs(objects: int) -> Iterator[tuple[PackId, range]]:
+    """Each pack, with the numbers of its objects."""
+    for at, first in enumerate(range(1, objects, PACK_RECORDS_MAX)):
+        pack = PackId(_FIRST_PACK + at, Random(at).randbytes(SALT_BYTES))
+        yield pack, range(first, min(objects, first + PACK_RECORDS_MAX))
 
 
 def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], ids: bytes) -> None:
@@ -128,13 +165,13 @@ def _template(version: Version, age_days: int) -> bytes:
     assert isinstance(version.body, Parts)
     (part,), revision = version.body.parts, 0x7E57_7E57_7E57_7E57
     row = encode_row(replace(version, revision=revision, created_ms=version.created_ms - age_days * 86_400_000))
-    values = {
+    values: dict[str, bytes] = {
         "revision": msgspec.msgpack.encode(revision),
         "etag": version.etag.encode(),
         "md5": part.md5,
         "chunk": part.chunks[0].chunk_id,
-        **{name: checksum.value for name, checksum in version.checksums.items()},
     }
+    values.update((name, checksum.value) for name, checksum in version.checksums.items())
     row = row.replace(b"%", b"%%")
     for name, value in values.items():
         row = row.replace(value.replace(b"%", b"%%"), b"%%(%b)b" % name.encode())

@@ -103,11 +103,11 @@ class Site:
 
     async def _supervise(self) -> None:
         """Start a member again when it asks for that, and once its replacement has created its folder."""
-        config = self.roles.config
+        folders = {member.name: self.roles.config.path(member.directory) for member in self.roles.config.member}
         while True:
             for name, process in self.roles.processes.copy().items():
                 code = process.poll()
-                if code is None or (name == self.replaced and not config.path(config.role(name).directory).exists()):
+                if code is None or (name == self.replaced and not folders[name].exists()):
                     continue
                 if code != RoleExit.AGAIN and name != self.replaced:
                     raise RuntimeError(f"{name} has exited with {code}; see {self.roles.log_file(name)}")
