@@ -18,7 +18,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 import lmdb
 import msgspec
@@ -180,7 +180,7 @@ class Store:
         self.points: tuple[HashPoint, ...] = ()
         """The newest points, to be compared with those of other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
-        self.scrub = Scrub(tree, self._read_ahead, directory, self.applied, self._set_hash)
+        self.scrub = Scrub(tree, self._read_ahead, directory, applied)
         self._publish()
 
     def _load_machine(self) -> Applied:
@@ -405,7 +405,8 @@ class Store:
             try:
                 if done.applied != self.applied:
                     self._machine.flush()
-                    notes = min(self.acknowledged, done.applied), self.verified_ms
+                    bookmark = self.scrub.bookmark(done.rows.changes, done.applied, done.rows.set_hash)
+                    notes = min(self.acknowledged, done.applied), self.verified_ms, bookmark
                     _note_applied(done.rows, done.applied, done.term, *notes)
                 if done.landmarks is not self.landmarks:
                     done.rows.note(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
@@ -564,5 +565,5 @@ def _restore_length(directory: Path, env: lmdb.Environment) -> None:
         os.truncate(directory / DATA_FILE, size)
 
 
-def _note_applied(rows: LmdbRows, index: int, term: int, *notes: int) -> None:
+def _note_applied(rows: LmdbRows, index: int, term: int, *notes: Any) -> None:
     rows.note(APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term, *notes)))

@@ -18,14 +18,30 @@ class Format(msgspec.Struct, frozen=True, array_like=True):
     cluster_id: str
 
 
+class Bookmark(msgspec.Struct, frozen=True, array_like=True):
+    """How far a scrub has come in the file with this `inode`. When the database has `index` and `set_hash`, the `rows`
+    below `place` have the sum `total`. The scrub began at `began_ms` (wall clock), and has run for `took_ms`."""
+
+    inode: int
+    index: int
+    set_hash: bytes
+    place: bytes
+    rows: int
+    total: bytes
+    began_ms: int
+    took_ms: int
+
+
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """The last entry applied. All voters once had the entry `acknowledged`. A scrub last ended at `verified_ms`."""
+    """The last entry applied. All voters once had the entry `acknowledged`. A scrub last ended at `verified_ms`,
+    and a long scrub continues at its `bookmark`."""
 
     index: int
     set_hash: bytes
     term: int = 0
     acknowledged: int = 0
     verified_ms: int = 0
+    bookmark: Bookmark | None = None
 
 
 class Stored(msgspec.Struct, frozen=True):

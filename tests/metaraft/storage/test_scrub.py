@@ -1,18 +1,25 @@
 """The scrub: its sum is exact while rows change, and it detects each kind of corruption."""
 
 import itertools
+import math
+import shutil
 import threading
 from pathlib import Path
 from random import Random
 
+import msgspec
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
 from metaraft.rows.checksums import seal
-from metaraft.rows.schema import Kind
-from metaraft.storage.scrub import Tally
+from metaraft.rows.lmdb import LmdbRows
+from metaraft.rows.schema import APPLIED_KEY, Kind
+from metaraft.storage.applier import DiskFailed
+from metaraft.storage.inspect import read_applied
+from metaraft.storage.scrub import BOOKMARK_FILE, Tally, scrub_forever
 from tests.metaraft.corruption import alter_row, writing
 from tests.metaraft.databases import new_store, open_store, run
 
@@ -123,3 +130,74 @@ def test_a_running_scrub_pins_no_page(tmp_path: Path) -> None:
         used.append(store.facts().used_bytes)
         store.close()
     assert used[0] == used[1]
+
+
+@pytest.fixture
+def long_scrubs(monkeypatch):
+    monkeypatch.setattr("metaraft.storage.scrub.LONG_S", 0.0)
+
+
+@pytest.mark.usefixtures("long_scrubs")
+@pytest.mark.parametrize("writes", [0, 2])
+def test_a_scrub_that_is_restarted_after_each_piece_ends_with_the_right_sum(tmp_path, writes):
+    store, entries, rows = new_store(tmp_path / "s"), run(3), []
+    store.apply(list(itertools.islice(entries, 60)))
+    while not store.scrub.piece(0.0):
+        if writes:
+            store.apply(list(itertools.islice(entries, writes)))
+        rows.append(store.scrub.rows)
+        store.close()
+        store = open_store(tmp_path / "s")
+        assert (store.scrub.rows, store.scrub.is_continued) == (rows[-1], True)
+        assert store.scrub.duration_s(1000) > 0
+    store.close()
+    assert len(rows) > 3
+    assert not (tmp_path / "s" / BOOKMARK_FILE).exists()
+
+
+def interrupted(directory):
+    """A database whose scrub has read a piece, with a bookmark in its last commit."""
+    store, entries = new_store(directory), run(3)
+    store.apply(list(itertools.islice(entries, 60)))
+    assert not store.scrub.piece(0.0)
+    store.apply([next(entries)])
+    store.close()
+
+
+@pytest.mark.usefixtures("long_scrubs")
+@pytest.mark.parametrize("is_passed", [False, True])
+def test_a_continued_scrub_and_the_next_one_prove_the_set_hash(tmp_path, is_passed):
+    """A row with a valid checksum but another content is what a leaf has that fell back to an earlier version."""
+    interrupted(tmp_path / "s")
+    with writing(tmp_path / "s") as txn:
+        cursor = txn.cursor()
+        assert cursor.set_range(bytes([Kind.NAME if is_passed else Kind.CHUNK]))
+        txn.put(key := bytes(cursor.key()), seal(key, b"earlier"))
+    store, ended = open_store(tmp_path / "s"), []
+    assert store.scrub.is_continued
+
+    async def scrub():
+        with trio.fail_after(3600):
+            await scrub_forever(store.scrub, math.inf, lambda: ended.append(True))
+
+    with pytest.raises(DiskFailed, match="set hash"):
+        trio.run(scrub)
+    store.close()
+    assert len(ended) == is_passed
+
+
+@pytest.mark.usefixtures("long_scrubs")
+@pytest.mark.parametrize("cause", ["copy", "other rows", "age"])
+def test_a_bookmark_holds_only_for_its_file_and_rows_and_for_some_days(tmp_path, monkeypatch, cause):
+    interrupted(directory := tmp_path / "s")
+    if cause == "copy":
+        directory = shutil.copytree(directory, tmp_path / "copy")
+    elif cause == "age":
+        monkeypatch.setattr("metaraft.storage.scrub.PAUSED_S_MAX", -1.0)
+    else:
+        with writing(directory) as txn:
+            applied = read_applied(rows := LmdbRows(txn, 0))
+            rows.note(APPLIED_KEY, msgspec.msgpack.encode(msgspec.structs.replace(applied, set_hash=bytes(16))))
+    store = open_store(directory)
+    assert (store.scrub.rows, store.scrub.is_continued) == (0, False)
+    store.close()
