@@ -26,7 +26,8 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import Restored
 
 PLAN_STEPS_MAX = 20
-"""Steps of a scan in one page of a plan, which bounds the time of a request (chosen)."""
+PLAN_ROWS_MAX = 10_000
+"""A page of a plan ends after so many steps of a scan, or rows. That bounds the time of a request (chosen)."""
 
 
 class Lifecycle(NamedTuple):
@@ -80,7 +81,7 @@ class Lifecycles:
         locks_late_ms = clock.for_expiry.passed_ms - clock.passed_ms
         page = Step([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
-            if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX:
+            if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX or page.rows >= PLAN_ROWS_MAX:
                 break
             step = await next_step(reader, bucket, rules, page.cursor, at_ms, locks_late_ms)
             page = Step(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)

@@ -68,7 +68,7 @@ class MemberFacts(msgspec.Struct):
     `mirror` is null if the member is down, or of a release without mirrors. `is_foreign` means that another cluster
     answers at its address. `sync_s` is the usual duration of a sync of its disk.
     `catch_up` is null unless the member lags far. Its rows fill `database_bytes` of `map_bytes`. `page_s` is how long
-    it waits for a page that does not fit into memory, or 0.
+    it waits for a page that does not fit into memory, or 0. A whole scrub takes `walk_s`, or 0 if that is not known.
     """
 
     name: str
@@ -101,6 +101,7 @@ class MemberFacts(msgspec.Struct):
     database_bytes: int = 0
     map_bytes: int = 0
     page_s: float = 0.0
+    walk_s: float = 0.0
 
     @property
     def drive_fault(self) -> str:
@@ -298,7 +299,8 @@ class ClassFacts(msgspec.Struct):
 
 
 class RepairFacts(msgspec.Struct):
-    """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known."""
+    """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known. The
+    last count of all replicas took `count_s`, and routine counts begin every `count_period_s`."""
 
     step: str
     chunks: int
@@ -311,6 +313,8 @@ class RepairFacts(msgspec.Struct):
     seconds_left: int | None
     garbage_bytes: int
     fragile: int = 0
+    count_s: float = 0.0
+    count_period_s: float = 0.0
 
     @property
     def is_left_known(self) -> bool:

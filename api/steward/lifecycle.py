@@ -3,20 +3,23 @@
 Rules end things at midnight, so each bucket is scanned once a day, and also when its rules are set. Each step of a scan
 stores its cursor with its last `Expire` command, so another steward continues there and no restart repeats a scan.
 
-Buckets take turns, a step each. Buckets with new rules have a queue of their own, so that they wait neither for a huge
-bucket nor for the thousands whose daily scans begin at midnight.
+The holder of the lease takes the first step of each scan. From feature level 6 on, that step divides the rest into
+ranges of keys. Each range belongs to a slice, and the steward with that slice scans it.
+
+Buckets and ranges take turns, a step each. Buckets with new rules have a queue of their own, so that they wait neither
+for a huge bucket nor for the thousands whose daily scans begin at midnight.
 """
 
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 
 import msgspec
 import trio
 
-from api.operations.lifecycle.scan import next_step
+from api.operations.lifecycle.scan import divide, next_step
 from api.operations.lifecycle.stored import RulesCache, due_scans
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error
@@ -25,18 +28,23 @@ from cluster.limits import KIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.lifecycle import Expire, Expiry, ScanStep
+from metaraft.protocol.commands.lifecycle import RANGES_LEVEL, Expire, Expiry, ScanStep, slice_of_range
 from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.lifecycle import LifecycleScan
+from metaraft.protocol.slices import Share
 
 POLL_S = 5.0
 """How often the steward looks for scans that are due (chosen)."""
+
+SHARE_POLL_S_MAX = 30.0
+"""A steward with less than a quarter of the slices looks less often for ranges, but at least so often (chosen)."""
 
 EXPIRIES = 100
 """Expiries in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
 
 SLEEP_PER_COMMAND = 0.4
 """Less than for other workers, because most of a command's time is the wait for the log, which costs clients
-nothing."""
+nothing. A steward with a part of the slices sleeps longer, so that all stewards together have few commands waiting."""
 
 _COMMAND_BYTES = 512 * KIB
 """A command with long keys and many tags has fewer expiries."""
@@ -46,51 +54,64 @@ _log = get_logger("steward")
 
 @dataclass(slots=True)
 class _Scan:
-    """A scan in progress."""
+    """A scan in progress, or its range `number`."""
 
     bucket: Bucket
     began_ms: int
     cursor: bytes
+    number: int | None = None
 
 
 class Expiration:
-    """The lifecycle worker of one steward."""
+    """The lifecycle workers of one steward. `level` returns the feature level as far as it is known. If that reaches
+    6, every steward must run a `share_worker`."""
 
-    def __init__(self, meta: Metadata, timings: Timings) -> None:
+    def __init__(self, meta: Metadata, timings: Timings, level: Callable[[], int] = int) -> None:
+        self._level = level
         self._meta = MetaCalls(meta, timings)
         self._cache = RulesCache(timings.lifecycle_day_s)
         self._poll_s = min(POLL_S, timings.lifecycle_day_s / 2)
         self._unreadable: set[int] = set()
 
     def worker(self, epoch: int) -> Worker:
-        return Worker("lifecycle", partial(self._step, epoch), POLL_S)
+        """The worker of the lease, for the scans that are not divided."""
+        return Worker("lifecycle", partial(self._step, epoch, self._poll_s), POLL_S)
 
-    async def _step(self, epoch: int) -> float:
-        until = trio.current_time() + self._poll_s
-        await self.work(epoch, until)
+    def share_worker(self, share: Share) -> Worker:
+        """The worker for the ranges in a share."""
+        poll_s = min(SHARE_POLL_S_MAX, self._poll_s * max(1, 0.25 / share.fraction))
+        return Worker("lifecycle_ranges", partial(self._step, share, poll_s), POLL_S)
+
+    async def _step(self, held: int | Share, poll_s: float) -> float:
+        until = trio.current_time() + poll_s
+        await self.work(held, until)
         return until - trio.current_time()
 
-    async def work(self, epoch: int, until: float = math.inf) -> None:
-        """Advance the scans that are due now, until they are complete or the time `until` has come. Raises the errors
-        of the metadata client."""
+    async def work(self, held: int | Share, until: float = math.inf) -> None:
+        """Advance the scans that are due now, until they are complete or divided, or the time `until` has come. `held`
+        is the epoch of the lease, or a share. Raises the errors of the metadata client."""
         found = await due_scans(self._meta, self._cache.day_ms)
         first, daily = deque[_Scan](), deque[_Scan]()
         # The scans that have examined the fewest rows come first, so none starves if the time ends before its turn.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
             queue = first if scan.first and scan.cursor is not None else daily
-            queue.append(_Scan(bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""))
+            if isinstance(held, Share):
+                queue.extend(_ranges_in(held, bucket, scan))
+            elif not scan.ranges:
+                queue.append(_Scan(bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""))
+        share = held if isinstance(held, Share) else Share(held)
         while first or daily:
             for queue in filter(None, (first, daily)):
                 next_scan = queue.popleft()
-                if await self._turn(next_scan, found.passed_ms, epoch):
+                if await self._turn(next_scan, found.passed_ms, share):
                     queue.append(next_scan)
             if trio.current_time() >= until:
                 return
 
-    async def _turn(self, scan: _Scan, passed_ms: int, epoch: int) -> bool:
+    async def _turn(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
         """Take one step. Returns whether the scan goes on. A fault of one bucket must not stop the others."""
         try:
-            return await self._advance(scan, passed_ms, epoch)
+            return await self._advance(scan, passed_ms, share)
         except Refused as error:
             if error.code not in ("RulesChanged", "NoSuchBucket"):
                 raise
@@ -103,24 +124,36 @@ class Expiration:
                 _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
         return False
 
-    async def _advance(self, scan: _Scan, passed_ms: int, epoch: int) -> bool:
+    async def _advance(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
         name, lifecycle = scan.bucket.name, scan.bucket.lifecycle
         async with throttled():
             rules = await self._cache.get(self._meta.read, name, lifecycle)
             if rules is None:
                 return False
             step = await next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
+        ranges: tuple[bytes, ...] = ()
+        if step.cursor is not None and scan.number is None and self._level() >= RANGES_LEVEL:
+            ranges = await divide(self._meta.read, name, rules, step.cursor)
+        done = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked, ranges)
         batches = list(_batches(due.expiry for due in step.due))
         for batch in batches:
-            progress = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked) if batch is batches[-1] else None
-            async with throttled(SLEEP_PER_COMMAND):
-                command = Expire(name, lifecycle, tuple(batch), progress, epoch)
-                await self._meta.commit(command)
+            progress = done if batch is batches[-1] else None
+            async with throttled(SLEEP_PER_COMMAND / share.fraction):
+                await self._meta.commit(Expire(name, lifecycle, tuple(batch), progress, share.epoch, scan.number))
         if step.cursor is None:
-            _log.info("lifecycle_scan_done", bucket=name)
+            if scan.number is None:
+                _log.info("lifecycle_scan_done", bucket=name)
+            else:
+                _log.info("lifecycle_range_done", bucket=name, range=scan.number)
             return False
         scan.cursor = step.cursor
-        return True
+        return not ranges
+
+
+def _ranges_in(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_Scan]:
+    for number, cursor in enumerate(scan.ranges):
+        if cursor is not None and share.has(slice_of_range(bucket.bucket_id, number, len(scan.ranges))):
+            yield _Scan(bucket, scan.began_ms, cursor, number)
 
 
 def _batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:

@@ -174,7 +174,7 @@ async def maintain(
         meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.note_dropped, is_shared=True
     )
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
-    expiration = Expiration(meta, timings)
+    expiration = Expiration(meta, timings, lambda: nodes.space.level)
     deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
     subscriptions = Subscriptions(meta, timings, deliveries.open_handler)
     feed_trimming = FeedTrimming(meta, config.limits, timings)
@@ -202,7 +202,8 @@ async def maintain(
             nodes.polls.is_sparing, nodes.workers.epoch = True, 0
 
     def share_workers(share: Share) -> list[Worker]:
-        return [reconciler.share_worker(share), *(worker(share) for worker in for_share)]
+        scans = reconciler.share_worker(share), _pausable(expiration.share_worker(share), nodes)
+        return [*scans, *(worker(share) for worker in for_share)]
 
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
     sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))

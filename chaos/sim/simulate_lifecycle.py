@@ -26,6 +26,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.queries.lifecycle import ScansFound
 from metaraft.protocol.queries.objects import VersionsFound
+from metaraft.rows.schema import LEVEL
 
 OPERATIONS = 3000
 """Operations of clients in one seed (chosen: some 60 simulated days)."""
@@ -101,9 +102,9 @@ async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
 
 async def _maintain(world: ClockedWorld, state: ClockedState, process: Process) -> None:
     meta = _StewardClient(world, process, state)
-    expiration = Expiration(meta, _TIMINGS)
+    expiration = Expiration(meta, _TIMINGS, lambda: LEVEL)
     await StewardLease(process.name, meta, _TIMINGS).hold(
-        lambda epoch: run_workers([expiration.worker(epoch)], _TIMINGS)
+        lambda epoch: run_workers([expiration.worker(epoch)], _TIMINGS), lambda share: [expiration.share_worker(share)]
     )
 
 

@@ -1,6 +1,6 @@
 """The chunks that writers have stored on too few disks, kept until the steward has dealt with them. Pure.
 
-They are in memory only. The steward counts all chunks when a daemon has restarted, and when `dropped` has grown.
+They are in memory only. The steward counts all chunks when `dropped` has grown, as after a restart that lost some.
 """
 
 from collections.abc import Iterable

@@ -65,7 +65,7 @@ from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
 STEWARD_NAME = "steward-1"
 """The one steward of a new cluster."""
 
-FOUNDING_LEVEL = 5
+FOUNDING_LEVEL = 6
 """Feature level of a new cluster: the highest that this program knows."""
 
 DRAFT_NAME = f".{FILE_NAME}.draft"

@@ -454,6 +454,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     is_set_back: bool = False
     """Whether the member has lost entries that it had acknowledged, and has not got them again."""
     copies: tuple[CopyProgress, ...] = ()
+    walk_s: float = 0.0
+    """How long a whole scrub takes, with its rests; 0: not known."""
 
 
 encode = msgspec.msgpack.Encoder().encode

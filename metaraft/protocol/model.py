@@ -546,6 +546,10 @@ class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
     grown: int = 0
 
 
+COUNTS_LEVEL = 6
+"""The feature level from which the duration of a count is stored, and a count can be limited to some disks."""
+
+
 class Scan(msgspec.Struct, frozen=True, array_like=True):
     """One run of the stewards over chunk rows, in one `step` of a repair.
 
@@ -555,6 +559,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True):
     * `after_second_failure` puts the chunks first that lack two files or more.
     * `number` is the revision at which the scan was divided among the stewards.
     * `failures` counts the disks that were absent or removed when the scan began.
+    * `disks` limits a count to the files on these disks. Such a count only finds out whether any of them is missing.
     """
 
     step: Literal["counting", "restoring", "moving"]
@@ -564,6 +569,9 @@ class Scan(msgspec.Struct, frozen=True, array_like=True):
     after_second_failure: bool = False
     number: int = 0
     failures: int = 0
+    disks: tuple[bytes, ...] = ()
+
+    added: ClassVar = {"disks": COUNTS_LEVEL}
 
 
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -583,6 +591,9 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last count.
     * `scan` is what all stewards are to do in their slices.
     * `unanswered` names the running daemons that did not answer in time, and so left the last count incomplete.
+    * `count_ms` is how long the last uninterrupted count of all chunks has taken.
+
+    A count of some disks leaves the step `done` and `changed_ms` as they are.
     """
 
     disks: bytes
@@ -602,8 +613,9 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     fragile: int = 0
     scan: Scan | None = None
     unanswered: tuple[str, ...] = ()
+    count_ms: int = 0
 
-    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4}
+    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4, "count_ms": COUNTS_LEVEL}
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

@@ -262,6 +262,7 @@ _FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.edges.ReadEvictions: edges.read_evictions,
     queries.lifecycle.GetLifecycle: or_alias(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
+    queries.lifecycle.SampleKeys: in_bucket(lifecycle.sample_keys),
     queries.named_keys.GetNamedKey: named_keys.get_named_key,
     queries.named_keys.FindOutdatedKeys: named_keys.find_outdated_keys,
     queries.named_keys.ListNamedKeys: named_keys.list_named_keys,

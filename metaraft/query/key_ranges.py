@@ -9,7 +9,7 @@ page whose marker lies within such a group starts after the whole group.
 """
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from cluster.limits import KEY_BYTES_MAX, MIB
 from metaraft.rows.schema import Reader, successor
@@ -25,6 +25,12 @@ class Span(NamedTuple):
 
     start: bytes
     stop: bytes
+
+
+class Scannable(Protocol):
+    """The part of a `Reader` that a listing needs."""
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]: ...
 
 
 def group_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
@@ -66,7 +72,7 @@ def span_after(
 
 
 def scan_groups(
-    rows: Reader, span: Span, base: bytes, tail_bytes: int, prefix: bytes, delimiter: bytes
+    rows: Scannable, span: Span, base: bytes, tail_bytes: int, prefix: bytes, delimiter: bytes
 ) -> Iterator[tuple[bytes, bytes, bytes, bytes | None]]:
     """Yield (row key, object key, value, common prefix) for each row of a span. A common prefix yields only its first
     row.

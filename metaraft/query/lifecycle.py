@@ -1,11 +1,35 @@
-"""Reads of lifecycle: the rules of one bucket, and the scans that are due in all buckets. Pure reads."""
+"""Reads of lifecycle: the rules of one bucket, the scans that are due, and the keys at which to divide a scan.
+Pure reads."""
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleScan, ListScans, ScansFound
+from metaraft.protocol.queries.lifecycle import (
+    GetLifecycle,
+    KeysSampled,
+    LifecycleFound,
+    LifecycleScan,
+    ListScans,
+    SampleKeys,
+    ScansFound,
+)
 from metaraft.protocol.results import Failed, refused
+from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, state_of
-from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, space_key, successor
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    VERSION_HEAD_BYTES,
+    VERSION_TAIL_BYTES,
+    Kind,
+    Reader,
+    bucket_key,
+    invalid_key,
+    space_key,
+    successor,
+)
+from metaraft.rows.verified_gaps import GapVerifyingReader
+
+SAMPLED_KEYS = 128
+"""Eight for each range of a scan, because the pages between two keys may be half empty (chosen)."""
 
 _SPACE_BYTES = len(space_key(0))
 
@@ -22,11 +46,11 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
         return refused("BadQuery", "a day has at least 1 ms, and the cursor is the id of a bucket")
     now_ms = state_of(rows).expiry_ms
     due: list[tuple[Bucket, LifecycleScan]] = []
-    buckets, cursor = 0, None
+    buckets, cursor, bytes_left = 0, None, PAGE_BYTES_MAX
     start = bucket_key(space, query.cursor, Kind.LIFECYCLE_SCAN)
     for row_key, value in rows.scan(start, successor(space_key(space, Kind.LIFECYCLE_SCAN))):
         bucket_id = int.from_bytes(row_key[_SPACE_BYTES:], "big")
-        if buckets == min(rows_max, LIST_LIMIT_MAX):
+        if buckets == min(rows_max, LIST_LIMIT_MAX) or bytes_left <= 0:
             cursor = bucket_id
             break
         buckets += 1
@@ -35,4 +59,19 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
             row = rows.get(bucket_key(space, bucket_id))
             assert row is not None, "the rules are deleted with their bucket"
             due.append((decode_bucket(row), scan))
+            bytes_left -= len(value)
     return ScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
+
+
+def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:
+    """The keys come from the branch pages of the database. Rows in memory have no pages, and are all read."""
+    base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
+    start, stop = base + query.first.encode(), successor(base + query.last_prefix.encode())
+    if isinstance(rows, GapVerifyingReader):
+        found = rows.spaced_keys(start, stop, SAMPLED_KEYS)
+    else:
+        found = [row_key for row_key, _ in rows.scan(start, stop)]
+    spaced = found[:: max(1, len(found) // SAMPLED_KEYS)]
+    # No checksum covers a key in a branch page.
+    keys = {row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode(errors="replace") for row_key in spaced}
+    return KeysSampled(tuple(sorted(key for key in keys if invalid_key(key, key.encode()) is None)))

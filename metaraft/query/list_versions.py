@@ -9,9 +9,10 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.originals import NULL
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_groups, span_after
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, scan_groups, span_after
 from metaraft.query.list_objects import attributes_of, decode_head
 from metaraft.query.objects import newest_version
+from metaraft.query.sieve import SievedRows
 from metaraft.rows.bucket_snapshots.versions import revision_of
 from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.lookups import decode_version
@@ -37,13 +38,16 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
     limit = min(query.limit, LIST_LIMIT_MAX, rows_max)
     if span is None or limit < 1:
         return VersionsFound(bucket, (), (), None)
+    if query.last_key:
+        span = Span(span.start, min(span.stop, after_key(base, query.last_key.encode())))
+    sieved = None if query.sieve is None or delimiter else SievedRows(rows, query.sieve, limit, rows_max)
     versions: list[ListedVersion] = []
     prefixes: list[str] = []
-    last, bytes_left = b"", PAGE_BYTES_MAX
+    last, bytes_left, skipped = b"", PAGE_BYTES_MAX, 0
     after: tuple[str, int | None] | None = None
-    for row_key, key, value, group in scan_groups(rows, span, base, VERSION_TAIL_BYTES, prefix, delimiter):
+    for row_key, key, value, group in scan_groups(sieved or rows, span, base, VERSION_TAIL_BYTES, prefix, delimiter):
         if len(versions) + len(prefixes) == limit or bytes_left <= 0:
-            return VersionsFound(bucket, tuple(versions), tuple(prefixes), after)
+            return VersionsFound(bucket, tuple(versions), tuple(prefixes), after, skipped)
         if group is not None:
             prefixes.append(group.decode())
             after = (prefixes[-1], None)
@@ -58,6 +62,10 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
         if query.with_details or query.with_attributes:
             bytes_left -= len(value)
         after = (versions[-1].key, versions[-1].revision)
+        skipped = sieved.skipped if sieved else 0
+    if sieved:
+        after = None if sieved.ended_after is None else (sieved.ended_after, None)
+        return VersionsFound(bucket, tuple(versions), (), after, sieved.skipped)
     return VersionsFound(bucket, tuple(versions), tuple(prefixes), None)
 
 

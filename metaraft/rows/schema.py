@@ -94,7 +94,7 @@ from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """Version of the row formats. A store with another schema is refused."""
 
-LEVEL = 5
+LEVEL = 6
 """Highest feature level that this program knows."""
 
 REVISION_MAX = (1 << 64) - 1

@@ -25,6 +25,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from hashlib import sha256
 
 import lmdb
 from awscrt.checksums import crc32c
@@ -145,6 +146,25 @@ class Tree:
         version, known = (HEADER.unpack_from(page), crc32c(page)), self._branches.get(number)
         return known if known and known[0] == version else self._parse(bytes(page), number, version)
 
+    def spaced_keys(self, root: Root, start: bytes, stop: bytes, count: int) -> list[bytes]:
+        """Keys that divide a range into parts with similar numbers of pages: at least `count` keys, or one for each
+        leaf. They come from at most `count` branch pages of each level, and need not belong to rows. Raises Corrupt
+        (StoreRot)."""
+        (depth, number, last_page), found = root, list[bytes]()
+        numbers = [number]
+        for _ in range(depth - 1):
+            below: list[int] = []
+            for number in numbers:
+                sha256(page := self._page(number, last_page))  # waits for a cold page without the GIL
+                _, keys, children = self._parse(bytes(page), number, None)
+                first, end = bisect_right(keys, start, 1), bisect_left(keys, stop, 1)
+                found += keys[first:end]
+                below += children[first - 1 : end]
+            if len(found) >= count:
+                break
+            numbers = below
+        return sorted(found)
+
     def _page(self, number: int, last_page: int) -> memoryview:
         if number > last_page or not (page := self._map[number * self.page_bytes :][: self.page_bytes]):
             raise _damaged(number, "lies beyond the end of the file")
@@ -199,6 +219,10 @@ class Gaps:
             if high > end or high == END:
                 return
             start = high
+
+    def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
+        """See `Tree.spaced_keys`."""
+        return self._tree.spaced_keys(self._root, start, stop, count)
 
     def verify_siblings(self, key: bytes) -> None:
         """Verify the pages that lead to a key, and the pages on both sides of them."""

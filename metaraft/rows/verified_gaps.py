@@ -15,11 +15,15 @@ from collections.abc import Callable, Iterator
 from math import inf
 
 import lmdb
+from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
-from metaraft.rows.checksums import unseal
+from metaraft.rows.checksums import RESIDUE, unseal
 from metaraft.rows.lmdb import LmdbRows
 from metaraft.rows.tree import Gaps
+
+SHORT_BYTES_MAX = 2048
+"""A value of at most this size lies within one page, which LMDB has touched without the GIL."""
 
 
 class GapVerifyingReader:
@@ -92,6 +96,26 @@ class GapVerifyingReader:
             start = key
             yield key, value
         self._gaps.verify(start, stop)
+
+    def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """As `scan` in less than half the time, but a damaged page may hide rows."""
+        copy, monotonic = self.copy, time.monotonic
+        for found, stored in cursor if self.seek(cursor := self._txn.cursor(), start) else ():
+            if monotonic() > self.check_at:
+                self.check_at = self._check()
+            key, value = bytes(found), bytes(stored) if len(stored) <= SHORT_BYTES_MAX else copy(stored)
+            if crc32c(key + value) != RESIDUE:  # saves a call for each row
+                unseal(key, value)
+            if key < start:
+                raise _out_of_order(key)
+            if key >= stop:
+                return
+            start = key
+            yield key, value[:-4]
+
+    def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
+        """See `Tree.spaced_keys`."""
+        return self._gaps.spaced_keys(start, stop, count)
 
     def seek(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
         """As `set_range`, and verify the row before that place."""

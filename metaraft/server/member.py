@@ -655,6 +655,7 @@ class Member:
                 rows=facts.rows,
                 walk_rows=self.store.scrub.rows,
                 walked_ms=self.store.verified_ms,
+                walk_s=self.store.scrub.duration_s(facts.rows),
                 level_max=self._reports.level_max if self.ready_loop.leads else 0,
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),

@@ -20,6 +20,7 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.lifecycle import (
     EXPIRIES_MAX,
     NEWER_VERSIONS_MAX,
+    RANGES_MAX,
     RESTORE_DAYS_MAX,
     RULES_BYTES_MAX,
     Expire,
@@ -28,14 +29,17 @@ from metaraft.protocol.commands.lifecycle import (
     ScanStep,
     SetLifecycle,
     is_colder,
+    slice_of_range,
 )
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.results import Expired, Failed, Restored, Result, refused
+from metaraft.protocol.slices import Share
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import lifecycle_scan, lifecycle_totals
 from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, version_key, versions_stop
+from metaraft.rows.slices import slices_of
 from metaraft.state.classes import named_class, set_class
 from metaraft.state.counters import Counters
 from metaraft.state.edges import purge_responses
@@ -89,10 +93,14 @@ def expire(counters: Counters, bucket: Bucket, command: Expire) -> Result:
         return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
     if not _has_rules(bucket, command.lifecycle):
         return _RULES_CHANGED
+    if command.step is not None and len(command.step.ranges) > RANGES_MAX:
+        return refused("BadCommand", f"a scan has at most {RANGES_MAX} ranges, not {len(command.step.ranges)}")
+    if command.range_number is not None and not _holds_range(counters, bucket, command.range_number, command):
+        return refused("RulesChanged", "this range of the scan has ended, or belongs to another steward")
     applied = [one for one in command.expiries if _is_due(counters, one) and _apply(counters, bucket, one)]
     moved = sum(bool(one.storage_class) for one in applied)
     done = Expired(len(applied) - moved, len(command.expiries) - len(applied), moved)
-    _note_progress(counters, bucket, done, command.step)
+    _note_progress(counters, bucket, done, command.step, command.range_number)
     return done
 
 
@@ -170,6 +178,15 @@ def _has_rules(bucket: Bucket, lifecycle: int) -> bool:
     return bucket.lifecycle == lifecycle != 0
 
 
+def _holds_range(counters: Counters, bucket: Bucket, number: int, command: Expire) -> bool:
+    scan = lifecycle_scan(counters.rows, bucket)
+    if not 0 <= number < len(scan.ranges) or scan.ranges[number] is None:
+        return False
+    share = Share(command.epoch, slices_of(counters.rows, command.epoch))
+    is_same_scan = command.step is None or command.step.began_ms == scan.began_ms
+    return is_same_scan and share.has(slice_of_range(bucket.bucket_id, number, len(scan.ranges)))
+
+
 def _is_due(counters: Counters, expiry: Expiry) -> bool:
     return expiry.due_ms <= counters.state.expiry_ms
 
@@ -206,14 +223,16 @@ def _count(counters: Counters, start: bytes, stop: bytes, most: int) -> int:
 # ---- progress
 
 
-def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: ScanStep | None) -> None:
+def _note_progress(
+    counters: Counters, bucket: Bucket, done: Expired, step: ScanStep | None, number: int | None
+) -> None:
     scan, totals = lifecycle_scan(counters.rows, bucket), lifecycle_totals(counters.rows, bucket.space)
     if scan.cursor is None:  # this is the first command of the next scan
         scan = LifecycleScan(counters.state.expiry_ms, b"")
     skipped = done.skipped
     if step is not None:
         skipped += step.locked
-        scan = replace(scan, began_ms=step.began_ms, cursor=step.cursor, rows=scan.rows + step.rows)
+        scan = _advanced(replace(scan, began_ms=step.began_ms, rows=scan.rows + step.rows), step, number)
     scan = replace(scan, expired=scan.expired + done.expired, moved=scan.moved + done.moved)
     _put_scan(counters, bucket, replace(scan, skipped=scan.skipped + skipped))
     totals = LifecycleTotals(
@@ -224,6 +243,14 @@ def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: Scan
         moved=totals.moved + done.moved,
     )
     counters.rows.put(space_key(bucket.space, Kind.LIFECYCLE_TOTALS), encode_row(totals))
+
+
+def _advanced(scan: LifecycleScan, step: ScanStep, number: int | None) -> LifecycleScan:
+    """A divided scan keeps its cursor, from which a steward of an earlier release continues alone."""
+    if number is None:
+        return replace(scan, cursor=step.cursor, ranges=() if step.cursor is None else step.ranges)
+    ranges = (*scan.ranges[:number], step.cursor, *scan.ranges[number + 1 :])
+    return replace(scan, cursor=None, ranges=()) if ranges.count(None) == len(ranges) else replace(scan, ranges=ranges)
 
 
 def _put_scan(counters: Counters, bucket: Bucket, scan: LifecycleScan) -> None:

@@ -119,6 +119,11 @@ def _touch(counters: Counters, space: int, _command: commands.steward.Touch) -> 
     return Done(counters.revision(space))
 
 
+def _expire(counters: Counters, space: int, command: commands.lifecycle.Expire) -> Result:
+    fence = fenced if command.range_number is None else fenced_by_share
+    return fence(_in_bucket(lifecycle.expire))(counters, space, command)
+
+
 def _raise_level(counters: Counters, space: int, command: commands.steward.RaiseLevel) -> Result:
     level = counters.state.level
     if not 0 < command.level <= level + 1:
@@ -201,7 +206,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
     commands.lifecycle.RestoreObject: _in_bucket(lifecycle.restore_object),
     commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
-    commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
+    commands.lifecycle.Expire: _expire,
     commands.inventory.SetInventory: _in_bucket(inventory.set_inventory),
     commands.inventory.StartReport: fenced(_in_bucket(inventory.start_report)),
     commands.inventory.AdvanceReport: fenced(_in_bucket(inventory.advance_report)),

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from cluster.limits import MIB
+from metaraft.protocol.commands.lifecycle import RANGES_MAX
 from tests.api.steward.shares import assert_divided, is_fair
 from tests.driver import wait
 from tests.probe.disaster import Operator
@@ -139,3 +140,17 @@ def test_each_steward_does_its_part_of_a_rewrite_and_a_replication_and_a_killed_
     divide_a_replication(site, far := second_site(site))
     kill_a_steward(site, far)
     assert_whole(site)
+
+
+def test_each_steward_scans_its_ranges_of_one_bucket(site):
+    start(site)
+    write(site, "data", 1200, 1000)
+    site.run("lifecycle", "set", "data", "--expire-date", "2020-01-01", "--yes")
+    wait(lambda: site.status()["lifecycle"], lambda found: found["expired"] == 1200 and not found["backlog"])
+    assert history(site.servers[0]) == []
+
+    def ranges():
+        logs = ((server.address, lines(server, "run/steward-*.log")) for server in site.servers)
+        return Counter(host for host, log in logs for one in log if one["event"] == "lifecycle_range_done")
+
+    assert_divided("lifecycle", wait(ranges, lambda done: done.total() == RANGES_MAX))

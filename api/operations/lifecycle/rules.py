@@ -10,13 +10,16 @@
 Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from typing import NamedTuple
 
 from api.http.timestamps import parse_iso_ms
 from api.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
 from cluster.limits import KIB
 from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
+from metaraft.protocol.queries.sieve import ALWAYS_MS, CONDITIONS_MAX, Condition
 
 MOVED_BYTES_MIN = 128 * KIB
 """S3's default for the smallest version that a transition moves."""
@@ -83,6 +86,23 @@ class Rules:
         self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
         self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.for_versions)
         self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
+        self._under: dict[str, list[_Enabled]] = {prefix: [] for prefix in self.version_prefixes}
+        for rule in enabled:
+            if rule.for_versions:
+                self._under[self.version_prefixes[bisect_right(self.version_prefixes, rule.prefix) - 1]].append(rule)
+
+    def conditions(self, prefix: str, passed_ms: int) -> tuple[Condition, ...]:
+        """A key under one of the `version_prefixes` meets one of these conditions if anything is due at `passed_ms`.
+        Too many conditions are joined into wider ones."""
+        found = [one for rule in self._under[prefix] for one in self._conditions_of(rule, passed_ms)]
+        if len(found) <= CONDITIONS_MAX:
+            return tuple(found)
+        kinds = [[one for one in found if one.of == kind] for kind in ("current", "noncurrent", "marker")]
+        return tuple(
+            Condition(some[0].of, max(one.before_ms for one in some), newer=min(one.newer for one in some))
+            for some in kinds
+            if some
+        )
 
     def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
         """The end of a current version that is no delete marker."""
@@ -137,6 +157,36 @@ class Rules:
             for rule in self._matching(key, None, {})
             if rule.upload_days
         )
+
+    def _conditions_of(self, rule: _Enabled, passed_ms: int) -> Iterator[Condition]:
+        def before_ms(days: int) -> int:
+            """The inverse of `_after`."""
+            return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
+
+        def above(storage_class: str = "") -> int:
+            if storage_class and not self._is_large(rule, 0, storage_class):
+                return MOVED_BYTES_MIN - 1
+            return -1 if rule.above is None else rule.above
+
+        condition = partial(Condition, prefix=rule.prefix, tag=next(iter(rule.tags.items()), None), below=rule.below)
+        if rule.days:
+            yield condition("current", before_ms(rule.days), above=above())
+        elif rule.date_ms is not None and rule.date_ms <= passed_ms:
+            yield condition("current", ALWAYS_MS, above=above())
+        if (rule.days or rule.markers) and not (rule.tags or rule.above or rule.below):
+            yield condition("marker", before_ms(rule.days) if rule.days else ALWAYS_MS)
+        if (old := rule.noncurrent) is not None:
+            since_ms = before_ms(old.noncurrent_days) if old.noncurrent_days else ALWAYS_MS
+            yield condition("noncurrent", since_ms, newer=old.newer_noncurrent_versions or 0, above=above())
+        for move, date_ms in rule.moves:
+            if move.days is not None or date_ms <= passed_ms:
+                since_ms = ALWAYS_MS if move.days is None else before_ms(move.days)
+                yield condition("current", since_ms, above=above(move.storage_class), storage_class=move.storage_class)
+        for later in rule.noncurrent_moves:
+            name, newer = later.storage_class, later.newer_noncurrent_versions or 0
+            yield condition(
+                "noncurrent", before_ms(later.noncurrent_days), newer=newer, above=above(name), storage_class=name
+            )
 
     def _noncurrent(self, rule: _Enabled, action: NoncurrentExpiration, since_ms: int) -> Ending:
         due_ms = self._after(since_ms, action.noncurrent_days) if action.noncurrent_days else 0

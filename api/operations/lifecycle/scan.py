@@ -4,9 +4,13 @@ A scan lists the uploads and then the versions under the prefixes of the rules. 
 process can continue it. The pages are read at different times, so a finding is only a proposal: each names the facts
 that it rests on, and apply checks them again (`metaraft.state.lifecycle`).
 
+The listing leaves out the keys for which nothing can be due (`metaraft.query.sieve`). The rest of a scan can be divided
+into **ranges** of keys, each with a cursor of its own.
+
 As in S3, a version that is removed does not move, and a version moves before a delete marker hides it.
 """
 
+from bisect import bisect_right
 from collections.abc import Awaitable
 from typing import NamedTuple, Protocol
 
@@ -15,17 +19,22 @@ import msgspec
 from api.http.version_ids import id_of
 from api.operations.lifecycle.rules import Ending, Rules, coldest_due
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.commands.lifecycle import Action, Expiry
+from metaraft.protocol.commands.lifecycle import RANGES_MAX, Action, Expiry
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Versioning
+from metaraft.protocol.queries.lifecycle import SampleKeys
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions
+from metaraft.protocol.queries.sieve import Sieve
 from metaraft.protocol.queries.uploads import ListUploads
 
 STEP_ROWS = 500
-"""Rows that a step examines, which the leader reads in about 2 ms (chosen)."""
+"""Rows that a step compares with the rules, which the leader reads in about 2 ms (chosen)."""
+
+SKIPPED_PER_ROW = 4
+"""A query may also leave out this many times `STEP_ROWS`, which takes about as long (measured)."""
 
 STEP_QUERIES_MAX = 20
-"""Queries of a step, if the rules have many prefixes with few rows each (chosen)."""
+"""Queries of a step, if few rows can be due, or the rules have many prefixes with few rows each (chosen)."""
 
 
 class Read(Protocol):
@@ -75,13 +84,15 @@ class _Kept(msgspec.Struct, array_like=True):
 
 
 class _ScanPosition(msgspec.Struct, array_like=True):
-    """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form."""
+    """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form. Unless
+    `last_key` is empty, the range ends after that key."""
 
     prefix: int = 0
     key: str = ""
     revision: int | None = None
     upload_id: bytes = b""
     kept: _Kept | None = None
+    last_key: str = ""
 
 
 async def next_step(
@@ -91,6 +102,24 @@ async def next_step(
     `locks_late_ms` after its date."""
     position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
     return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
+
+
+async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
+    """The cursors of up to `RANGES_MAX` ranges of similar size, which together cover the rest of a scan. The first
+    range has the remaining uploads. Needs feature level 6."""
+    at, prefixes = msgspec.msgpack.decode(cursor, type=_ScanPosition), rules.version_prefixes
+    if not prefixes:
+        return (cursor,)
+    number = at.prefix - len(rules.upload_prefixes)
+    first = prefixes[0] if number < 0 else max(prefixes[number], at.key)
+    sampled = (await read(SampleKeys(bucket, first, prefixes[-1]))).keys
+    numbers = {key: bisect_right(prefixes, key) - 1 for key in sampled if key > first}
+    keys = [key for key, number in numbers.items() if key.startswith(prefixes[number])]
+    ends = sorted({keys[part * len(keys) // RANGES_MAX] for part in range(1, RANGES_MAX)}) if keys else []
+    starts = [at, *(_ScanPosition(len(rules.upload_prefixes) + numbers[key], key) for key in ends)]
+    for start, end in zip(starts, ends, strict=False):
+        start.last_key = end
+    return tuple(map(msgspec.msgpack.encode, starts))
 
 
 class _Scan:
@@ -104,21 +133,24 @@ class _Scan:
         self._passed_ms = passed_ms
         self._unlocked_ms = unlocked_ms
         self._due: list[Due] = []
-        self._rows = 0
+        self._rows = self._skipped = 0
         self._locked = 0
 
     async def step(self) -> Step:
-        prefixes = [*self._rules.upload_prefixes, *self._rules.version_prefixes]
+        last_key = self._at.last_key
+        in_range = (prefix for prefix in self._rules.version_prefixes if not last_key or prefix <= last_key)
+        prefixes = [*self._rules.upload_prefixes, *in_range]
         for _ in range(STEP_QUERIES_MAX):
             number = self._at.prefix
             if number >= len(prefixes):
                 break
             examine = self._examine_uploads if number < len(self._rules.upload_prefixes) else self._examine_versions
-            if await examine(prefixes[number]):
+            if not await examine(prefixes[number]):
+                self._at = _ScanPosition(number + 1, last_key=last_key)
+            elif self._rows >= STEP_ROWS:
                 break
-            self._at = _ScanPosition(number + 1)
         cursor = None if self._at.prefix >= len(prefixes) else msgspec.msgpack.encode(self._at)
-        return Step(self._due, self._rows, cursor, self._locked)
+        return Step(self._due, self._rows + self._skipped, cursor, self._locked)
 
     @property
     def _limit(self) -> int:
@@ -140,15 +172,19 @@ class _Scan:
         """As `_examine_uploads`."""
         at = self._at
         query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._limit, with_details=True)
-        page = await self._read(query)
+        sieve = Sieve(self._rules.conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS)
+        page = await self._read(msgspec.structs.replace(query, sieve=sieve, last_key=at.last_key))
         for version in page.versions:
             if version.latest:
                 self._end_key()
             at.key, at.revision = version.key, version.revision
             self._examine(version, page.bucket.versioning)
-        if page.next_after is None:
+        if page.next_after is None or page.next_after[1] is None:
             self._end_key()
+        if page.next_after is not None:
+            at.key, at.revision = page.next_after
         self._rows += len(page.versions)
+        self._skipped += page.skipped
         return page.next_after is not None
 
     def _examine(self, version: ListedVersion, versioning: Versioning) -> None:

@@ -4,7 +4,7 @@ from api.http.counters import Row
 from api.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
 from api.operator.status.report import STALLED_S, Report, Survey
-from cluster.text import plural
+from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.lifecycle import ScansFound
 
@@ -64,6 +64,8 @@ def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
         state = f"{facts.backlog} due, but no scan has advanced for {minutes:,} minutes"
     elif facts.backlog:
         state = f"{facts.backlog} being scanned"
+        if facts.backlog_s > max(day_s, STALLED_S):
+            state += f", the oldest for {human_seconds(facts.backlog_s)}"
     short = "" if day_s == 86400 else f"; a day has only {day_s:g} s (lifecycle_day_s)"
     moved = f" and {facts.moved:,} moved" if facts.moved else ""
     buckets = plural(facts.buckets, "bucket")

@@ -9,6 +9,7 @@ from api.http.counters import Row
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
 from api.operator.status.report import Cause, Report, Survey, listed
+from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
@@ -39,6 +40,7 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_page_read_seconds", "Wait for a page that is not in memory.", lambda member: member.page_s),
     ("trilith_member_catching_up", "Whether it lags far, and catches up.", lambda member: member.catch_up is not None),
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
+    ("trilith_member_scrub_seconds", "Duration of a scrub of its rows, or 0.", lambda member: member.walk_s),
     (
         "trilith_member_clock_skew_seconds",
         "At the leader: the largest difference between its wall clock and another member's; negative if that is late.",
@@ -68,6 +70,7 @@ def read(survey: Survey, report: Report) -> None:
     elif _lacks_room(survey):
         who = "the member has no" if len(facts.members) == 1 else "too few members have"
         report.add("unavailable", f"{who} room, so changes that need space are refused")
+    _report_scrub(survey, report)
     differing = {slot for one in survey.members for slot in one.differing}
     forks = _report_histories(survey, report)
     for member, own in zip(facts.members, survey.members, strict=True):
@@ -143,6 +146,16 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
             f"{name} does not vote yet; if the command that replaces or moves it has ended, run it again",
             passing=True,
             is_effect=True,
+        )
+
+
+def _report_scrub(survey: Survey, report: Report) -> None:
+    """Report the real period of the scrub, if that is longer than the configured period."""
+    took_s = max((member.walk_s for member in survey.facts.members if member.up), default=0.0)
+    if took_s > (interval_s := survey.config.timings.scrub_interval_s):
+        period, wanted = human_seconds(took_s), human_seconds(interval_s)
+        report.add(
+            "fact", f"the metadata is verified every {period}, not every {wanted}, because a scrub takes so long"
         )
 
 

@@ -2,8 +2,9 @@
 
 from api.http.counters import Row
 from api.operator.schema import BacklogFacts, RepairFacts
-from api.operator.status.report import Report, Survey
-from cluster.text import plural
+from api.operator.status.report import Report, Survey, listed
+from api.workers.count_period import HORIZONS, routine_pause_s
+from cluster.text import human_seconds, plural
 from metaraft.protocol.classes import taking_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo
 
@@ -20,6 +21,7 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
         "Bytes of these replicas.",
         lambda one: one.left_bytes if one.is_left_known else None,
     ),
+    ("trilith_repair_count_period_seconds", "Period of the routine counts.", lambda repair: repair.count_period_s),
     ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
     ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
 )
@@ -29,6 +31,8 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the progress and the backlog. The facts must already have the chunks that lack replicas."""
     facts, short = survey.facts, survey.facts.under_replicated
     facts.repair = repair = None if space.repair is None else _repair(space.repair)
+    if repair and space.repair:
+        _report_counts(survey, space, space.repair, repair, report)
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
         report.add_stalled(f"the repair does not advance, with {left} left to make or move")
@@ -46,6 +50,22 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
         per_s = rate * repair.made / max(1, repair.made_bytes)
         report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))
     report.measure(_REPAIR, [repair] if repair else [])
+
+
+def _report_counts(
+    survey: Survey, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: Report
+) -> None:
+    """Add the period of the counts to the facts, and report it if their duration has lengthened it."""
+    timings = survey.config.timings
+    pause_s = routine_pause_s(progress, timings)
+    facts.count_s = progress.count_ms / 1000
+    facts.count_period_s = facts.count_s + pause_s
+    if pause_s > HORIZONS * timings.horizon_s:
+        took, period = human_seconds(facts.count_s), human_seconds(facts.count_period_s)
+        report.add("fact", f"all replicas are counted every {period}, because a count takes {took}")
+    if progress.scan and progress.scan.disks:
+        names = listed([disk.node for disk in space.disks if disk.disk_id in progress.scan.disks])
+        report.add("fact", f"counting the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
 
 
 def repair_command(survey: Survey) -> tuple[str, ...]:

@@ -5,7 +5,8 @@ reported.
 
 | event | a count follows |
 |---|---|
-| a daemon responds again, has restarted, or has lost reports | always |
+| a daemon responds again, or has restarted | always, but it may be limited to that disk |
+| a daemon has lost reports | always |
 | a process that wrote chunks has crashed | always: daemons show that as lost reports |
 | this process has become the steward | always: it does not know what happened before |
 | a count was interrupted | always |
@@ -14,6 +15,7 @@ reported.
 
 A count reads all chunk rows, so one count covers all events before it. The next count waits for `SLEEP_PER_STEP` times
 the duration of the last, so that a flapping daemon does not keep the steward counting.
+`api.workers.count_period` decides when a count follows without an event.
 """
 
 import math
@@ -36,6 +38,10 @@ class CountTriggers:
     def __init__(self) -> None:
         self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
         self._at_begin = self._counted = self._daemons
+        self._seen: dict[bytes, tuple[bytes, int]] = {}  # the last boot and dropped reports of each disk
+        self._returned: set[bytes] = set()
+        self._in_count: set[bytes] = set()  # the disks of an unfinished count of some disks
+        self._loading: set[bytes] = set()
         self._able: set[bytes] = set()
         self._changed = False
         self._able_again = False
@@ -49,9 +55,21 @@ class CountTriggers:
         statuses = [node.status for node in nodes if node.status and node.connected and not node.silent]
         daemons = {(status.disk_id, status.boot, status.short_dropped) for status in statuses}
         able = {status.disk_id for status in statuses if status.state == "ok"}
-        self._changed |= not daemons <= self._daemons
+        for status in statuses:
+            if (status.disk_id, status.boot, status.short_dropped) not in self._daemons:
+                self._note_daemon(status)
+        self._loading = {status.disk_id for status in statuses if status.loading}
         self._able_again |= not able <= self._able
         self._daemons, self._able = daemons, able
+
+    def _note_daemon(self, status: NodeStatus) -> None:
+        """A daemon is new or back, or has lost reports. Lost reports may have named chunks on any disk."""
+        boot, dropped = self._seen.get(status.disk_id, (None, 0))
+        self._seen[status.disk_id] = status.boot, status.short_dropped
+        if boot is None or status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0):
+            self._changed = True
+        else:
+            self._returned.add(status.disk_id)
 
     def note_left(self, short: int, *, known_short: bool) -> None:
         """Reported chunks still need work, and `short` of them lack replicas. `known_short` is true if the metadata
@@ -66,6 +84,29 @@ class CountTriggers:
         self.left_short = 0
         self._unfinished = True
         self._at_begin = self._daemons
+        self._returned, self._in_count = set(), set()
+
+    @property
+    def needs_only_disks(self) -> bool:
+        """Whether nothing has happened but the return of daemons, if the last count has left no work."""
+        return not (self._changed or self._left or self._unfinished)
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether a daemon that has returned cannot say yet which files it has."""
+        return not self._loading.isdisjoint(self._returned)
+
+    def begin_disks(self) -> tuple[tuple[bytes, ...], bool]:
+        """Begin a count of the disks that have returned. Returns them, and whether their interrupted count may be
+        continued. A disk that is down again is left to its next return."""
+        may_continue = not self._returned
+        self._in_count = (self._in_count | self._returned) & {disk_id for disk_id, _, _ in self._daemons}
+        self._returned = set()
+        return tuple(sorted(self._in_count)), may_continue
+
+    def end_disks(self, disk_ids: Iterable[bytes]) -> None:
+        """The count of `begin_disks` is over for these disks."""
+        self._in_count.difference_update(disk_ids)
 
     def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
         """The count has finished or failed, after it read `chunks` chunk rows in `took_s` seconds."""
@@ -83,4 +124,5 @@ class CountTriggers:
     def is_due(self, now: float, *, known_short: bool) -> bool:
         """Whether a count is due. `known_short` is true if the last count found work that is not finished."""
         wanted = self._able_again if known_short else self._left
-        return (wanted or self._changed or self._unfinished) and now >= self._not_before
+        has_returned = bool(self._returned or self._in_count)
+        return (wanted or has_returned or self._changed or self._unfinished) and now >= self._not_before

@@ -24,7 +24,7 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import ReportRepair
-from metaraft.protocol.model import RepairProgress, Scan
+from metaraft.protocol.model import COUNTS_LEVEL, RepairProgress, Scan
 from metaraft.protocol.queries.chunks import GetSliceScans
 from metaraft.protocol.scans import SliceScan, Tally
 from metaraft.protocol.slices import SLICES, Share
@@ -58,6 +58,7 @@ class Progress:
         self._saved_at = -math.inf
         self._saving = trio.Lock()
         self._noted = Tally()
+        self._counts_disks = False
 
     def change(self, **changes: Any) -> None:
         self.now = replace(self.now, **changes)
@@ -65,7 +66,11 @@ class Progress:
     async def save(self, **changes: Any) -> None:
         """Change the progress, and store it for the other stewards and the operator. What the feature level does not
         know is left out."""
-        self.change(changed_ms=self._meta.client.state_time_ms, **changes)
+        self.change(**changes)
+        if not self._counts_disks:
+            self.change(changed_ms=self._meta.client.state_time_ms)
+        if self._nodes.space.level < COUNTS_LEVEL:
+            self.change(count_ms=0)
         self._saved_at = trio.current_time()
         try:
             async with self._saving:
@@ -74,7 +79,9 @@ class Progress:
         except Refused as error:
             if error.code != "LevelTooLow":
                 raise
-            if self.now.scan or self.now.unanswered:
+            if self.now.count_ms:
+                await self.save(count_ms=0)
+            elif self.now.scan or self.now.unanswered:
                 await self.save(scan=None, unanswered=())
             elif self.now.crowded:
                 await self.save(crowded=0)
@@ -95,7 +102,8 @@ class Progress:
     async def scan(self, scan: Scan, disks: DiskSet, cursor: bytes = b"") -> Tally:
         """Carry out a scan, and return its tally. A scan with a number continues at the cursors of its slices. With a
         `cursor`, this process continues alone. Raises as `check_disks`, and what the metadata raises."""
-        self.change(disks=disks.identity, step=scan.step, cursor=cursor, checked=0, scan=scan if scan.number else None)
+        step = self.now.step if scan.disks else scan.step
+        self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
         self._noted = Tally()
         if self._on_shared and not cursor and (scan.number or await self._is_large(scan, disks)):
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
@@ -108,6 +116,16 @@ class Progress:
         elif scan.step != "counting":
             await self.save()
         return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
+
+    async def count_disks(self, scan: Scan, disks: DiskSet, last: RepairProgress) -> Tally:
+        """As `scan`, for a count of some disks after the finished repair `last`, which stays as it is."""
+        self.now, self._counts_disks = last, True
+        try:
+            found = await self.scan(scan, disks)
+            await self.save(checked=last.chunks)
+        finally:
+            self._counts_disks = False
+        return found
 
     async def _is_large(self, scan: Scan, disks: DiskSet) -> bool:
         """Whether a scan has several pages, or much to decode."""
@@ -140,7 +158,7 @@ class Progress:
                 note_progress()
             self._note(tally)
             await self.check_disks(disks)
-            if has_ended:
+            if has_ended or (self._counts_disks and (tally.missing or tally.unanswered)):
                 self.change(scan=None)
                 return tally
             await self._save_sometimes()

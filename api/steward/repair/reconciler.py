@@ -12,7 +12,8 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
 * The steward checks all chunks after three kinds of event. The disks have changed: one was added, replaced, removed or
   drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
   replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
-  Without an event it runs once in `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
+  It also runs routinely without an event, because a replica may vanish unnoticed.
+* After the return of a daemon, a large cluster counts only the files on its disk. If one is missing, a check follows.
 * A check begins with searches for what the rows alone show: chunks with too few holders, and chunks on draining disks.
   So copying begins with the first page. Only a complete count afterwards declares the work done.
 * Chunks are restored in the order of how many more files they may lose; only then do replicas move.
@@ -46,6 +47,7 @@ from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import OnSurplus, Replicas, Work
 from api.steward.repair.shared_scans import SharedScans
 from api.steward.repair.short_reports import confirm_count, restore_short
+from api.workers.count_period import routine_pause_s
 from api.workers.throttle import SharedPace
 from api.workers.worker import Worker, note_error, note_postponed
 from cluster.backoff import Backoff
@@ -57,7 +59,7 @@ from cluster.tasks import open_calls
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import CountUnderReplicated
-from metaraft.protocol.model import RepairProgress, Scan, SpaceInfo
+from metaraft.protocol.model import COUNTS_LEVEL, RepairProgress, Scan, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.scans import Tally
 from metaraft.protocol.slices import Share
@@ -70,9 +72,6 @@ PAUSE_S = 30.0
 
 SETTLE_S = 5.0
 """After this time late replicas have arrived, and were reported (chosen)."""
-
-HORIZONS = 4
-"""Interval between routine checks of all chunks, in multiples of `timings.horizon_s` (chosen, as for orphans)."""
 
 DRAINING_S = 300.0
 """Interval of the checks while a disk is draining (chosen).
@@ -196,11 +195,11 @@ class Reconciler:
 
     async def _repair_if_due(self, epoch: int, tried: _Attempt) -> float:
         """Work on all chunks if that is due. The pause between attempts doubles while they do not help."""
-        longest_s = HORIZONS * self._timings.horizon_s
         space = await self._nodes.space.read()
         disks, last = self._replicas.disks(space), space.repair or self._progress.now
         identity = disks.identity
-        interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
+        longest_s = routine_pause_s(last, self._timings)
+        interval_s = routine_pause_s(last, self._timings, DRAINING_S) if disks.draining else longest_s
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
         is_mended = tried.was_short and space.under_replicated is None  # as `trilith check` has found
@@ -215,7 +214,9 @@ class Reconciler:
                 or identity != tried.disks
                 or trio.current_time() >= tried.at + pause_s
             )
-        if due or triggered or self._check_soon:
+        if triggered and is_done and not (due or self._check_soon) and self._may_count_only_disks(space, last):
+            await self._count_returned(epoch, disks, last)
+        elif due or triggered or self._check_soon:
             self._check_soon = False
             tried.in_vain = 0 if triggered or identity != tried.disks else tried.in_vain + 1
             tried.disks, tried.at, tried.has_failed = identity, trio.current_time(), True
@@ -225,6 +226,29 @@ class Reconciler:
         elif tried.has_failed and not is_done:
             note_postponed()
         return POLL_S
+
+    # ---- disks that have returned
+
+    def _may_count_only_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
+        """A small cluster counts all chunks in seconds, and then also moves the replicas that belong on those disks."""
+        return self._triggers.needs_only_disks and space.level >= COUNTS_LEVEL and last.chunks > scanner.SAMPLED_MAX
+
+    async def _count_returned(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
+        """Count the files of the daemons that have returned, and schedule a check of all chunks if one is missing."""
+        if self._triggers.is_loading:
+            return
+        disk_ids, may_continue = self._triggers.begin_disks()
+        if not disk_ids:
+            return
+        stored = last.scan if may_continue and last.scan and last.scan.disks == disk_ids else None
+        self._progress.epoch, began, running = epoch, trio.current_time(), self._running()
+        with suppress_refused("DisksChanged"):
+            found = await self._progress.count_disks(stored or Scan("counting", disks=disk_ids), disks, last)
+            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, found.chunks)
+            _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
+            if found.missing or self._missed(found, running):
+                self.check_soon()
+            self._triggers.end_disks(found.unanswered or disk_ids)  # a silent disk cuts the count of the others short
 
     # ---- chunks that daemons report
 
@@ -270,7 +294,7 @@ class Reconciler:
         scan, is_same = last.scan, last.disks == disks.identity
         if scan is None and last.cursor and last.step in ("restoring", "moving"):
             scan = Scan("moving", places_all=True) if last.step == "moving" else Scan("restoring")
-        if scan is not None and not is_same and scan.chunks != "short":
+        if scan is not None and (scan.disks or (not is_same and scan.chunks != "short")):
             scan = None
         if scan and scan.step == "counting" and space.under_replicated and scan.number < space.under_replicated.since:
             scan = None  # the metadata refuses the result of this count
@@ -408,6 +432,8 @@ class Reconciler:
             found = await self._progress.scan(scan, disks)
         finally:
             self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, self._progress.now.checked)
+        if not scan.number:
+            self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
         self._unanswered = self._missed(found, running)
         for name in self._unanswered:
             note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)

@@ -103,6 +103,16 @@ class Replicas:
             await self._add_unknown(without_source)
         return located
 
+    async def count_missing(self, chunks: Sequence[ListedChunk], disk_ids: Sequence[bytes]) -> tuple[int, set[bytes]]:
+        """How many files these disks lack although the rows name them, and the disks that did not answer."""
+        files = [file for chunk in chunks for file in chunk.files]
+        named = {one: ids for one in disk_ids if (ids := {file.chunk_id for file in files if one in file.holders})}
+        found: dict[bytes, set[bytes]] = {}
+        for _ in range(_TRIES):
+            nodes = (node for node in self._nodes.responding() if node.disk_id in named.keys() - found.keys())
+            found |= await find_replicas({node: sorted(named[node.disk_id]) for node in nodes}, self._meta.deadline())
+        return sum(len(named[disk_id] - there) for disk_id, there in found.items()), named.keys() - found.keys()
+
     async def _add_unknown(self, short: Sequence[LocatedFile]) -> None:
         """Look for the files on disks that their rows do not name, and add the disks that have them to the rows."""
         nodes = self._nodes.responding()

@@ -23,7 +23,7 @@ from api.steward.repair.count import add_plan
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import Replicas
-from api.workers.throttle import SLEEP_PER_STEP
+from api.workers.throttle import SLEEP_PER_STEP, throttled
 from api.workers.worker import note_progress
 from cluster.limits import MIB
 from cluster.tasks import open_calls
@@ -64,7 +64,7 @@ def query_of(scan: Scan, disks: DiskSet) -> ListChunks:
     """The query for the first page of a scan."""
     if scan.chunks == "short":
         return ListChunks(limit=PAGE_MAX, lacking=1, absent=tuple(sorted(disks.absent)))
-    return ListChunks(limit=PAGE_MAX, disks=tuple(sorted(disks.draining)) if scan.chunks == "draining" else ())
+    return ListChunks(limit=PAGE_MAX, disks=tuple(sorted(disks.draining)) if scan.chunks == "draining" else scan.disks)
 
 
 class Scanner:
@@ -99,7 +99,7 @@ class Scanner:
         """Continue each part to its end, and keep it current. Raises what the metadata and `checkpoint` raise."""
         if self._scan.step == "counting":
             for part in parts:
-                await self._count(part)
+                await (self._count_disks if self._scan.disks else self._count)(part)
             return
         async with open_calls() as nursery:
             if self._scan.after_second_failure:
@@ -130,6 +130,16 @@ class Scanner:
             tally.crowded += self._layout.count_crowded(page.chunks)
             tally.chunks += len(page.chunks)
             part.cursor = page.cursor
+
+    async def _count_disks(self, part: SliceScan) -> None:
+        """The first file that is missing or unknown ends the part, because another count must follow then."""
+        while part.cursor is not None:
+            page = await self._read(self._query, part, part.cursor)
+            async with throttled():
+                missing, unanswered = await self._replicas.count_missing(page.chunks, self._scan.disks)
+                part.tally.missing, part.tally.unanswered = missing, sorted(unanswered)
+                part.tally.chunks += max(1, len(page.chunks))  # an empty page is progress too
+                part.cursor = None if missing or unanswered else page.cursor
 
     async def _work(self, parts: Sequence[SliceScan], query: ListChunks, *, is_urgent: bool) -> None:
         async with open_calls() as nursery:

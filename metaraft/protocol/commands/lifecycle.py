@@ -1,6 +1,6 @@
 """Commands of lifecycle: set the rules of a bucket, expire or move what is due, and restore from an archive."""
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -8,12 +8,19 @@ from cluster.limits import KIB
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Which
 from metaraft.protocol.results import Expired, Restored
+from metaraft.protocol.slices import SLICES
 
 RULES_BYTES_MAX = 960 * KIB
 """The encoded rules of a bucket. They fit into one command, and leave 980 bytes for each of S3's 1,000 rules."""
 
 EXPIRIES_MAX = 250
 """Expiries in one command, which bounds the time to apply it (chosen)."""
+
+RANGES_LEVEL = 6
+"""Below this level the holder of the steward's lease does all scans alone."""
+
+RANGES_MAX = 16
+"""The ranges of one scan. Each command of the scan rewrites the cursors of all of them (chosen)."""
 
 NEWER_VERSIONS_MAX = 100
 """The most noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). Apply counts them for an expiry."""
@@ -38,6 +45,11 @@ type Action = Literal["current", "noncurrent", "marker", "upload"]
 def is_colder(storage_class: str, than: str) -> bool:
     """Whether a rule may move a version from the class `than` to `storage_class`. Other classes count as STANDARD."""
     return COLDNESS.get(storage_class, 0) > COLDNESS.get(than, 0)
+
+
+def slice_of_range(bucket_id: int, number: int, ranges: int) -> int:
+    """The slice whose holder scans the range `number` of so many `ranges`."""
+    return (bucket_id + number * SLICES // ranges) % SLICES
 
 
 class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
@@ -86,12 +98,15 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class ScanStep(msgspec.Struct, frozen=True, array_like=True):
     """The scan that began at `began_ms` has examined `rows` more rows, and has itself skipped `locked` of them. It
-    continues at `cursor`, or is complete."""
+    continues at `cursor`, or is complete. With `ranges`, the rest of the scan is divided, and these are the cursors."""
 
     began_ms: int
     rows: int
     cursor: bytes | None
     locked: int = 0
+    ranges: tuple[bytes, ...] = ()
+
+    added: ClassVar = {"ranges": RANGES_LEVEL}
 
 
 class Expire(Command[Expired], frozen=True, tag="expire"):
@@ -100,6 +115,10 @@ class Expire(Command[Expired], frozen=True, tag="expire"):
     An expiry is skipped if its time has not certainly come, if one of its facts has changed, or if it would remove
     a locked version. `lifecycle` names the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand;
     StaleSteward.
+
+    With a `range_number`, the step belongs to that range of a divided scan, and `epoch` is that of a share. The command
+    is then also refused (RulesChanged) if the range has ended, or is in another share. A step without that number ends
+    the division.
     """
 
     bucket: str
@@ -107,8 +126,10 @@ class Expire(Command[Expired], frozen=True, tag="expire"):
     expiries: tuple[Expiry, ...]
     step: ScanStep | None = None
     epoch: int = 0
+    range_number: int | None = None
 
     level_min, heavy, grows = 3, True, False
+    added: ClassVar = {"range_number": RANGES_LEVEL}
 
     @property
     def changed_keys(self) -> tuple[str, ...]:

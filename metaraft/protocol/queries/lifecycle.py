@@ -1,5 +1,7 @@
 """Queries on lifecycle rules and their scans, and the results of these queries. Members below level 3 lack them."""
 
+from typing import ClassVar
+
 import msgspec
 
 from metaraft.protocol.command_and_query import Query
@@ -11,7 +13,7 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
 
     The scan began at `began_ms`, and continues at `cursor`, which is None once it is complete. It is the `first` if the
     rules were set after the scan before it. It has examined `rows`, and its expiries count as `expired`, `skipped`
-    or `moved`.
+    or `moved`. A scan that is divided among the stewards continues at the cursors of its `ranges` instead.
     """
 
     began_ms: int
@@ -21,6 +23,9 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
     expired: int = 0
     skipped: int = 0
     moved: int = 0
+    ranges: tuple[bytes | None, ...] = ()
+
+    added: ClassVar = {"ranges": 6}
 
     def is_due(self, passed_ms: int, day_ms: int) -> bool:
         """Whether this scan is incomplete, or began on another day."""
@@ -59,6 +64,10 @@ class ScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
     cursor: int | None
 
 
+class KeysSampled(msgspec.Struct, frozen=True, tag="keys_sampled"):
+    keys: tuple[str, ...]
+
+
 class GetLifecycle(Query[LifecycleFound], frozen=True, tag="get_lifecycle"):
     """Refused: NoSuchBucket."""
 
@@ -72,7 +81,17 @@ class ListScans(Query[ScansFound], frozen=True, tag="list_scans"):
     cursor: int = 0
 
 
-type LifecycleQuery = GetLifecycle | ListScans
+class SampleKeys(Query[KeysSampled], frozen=True, tag="sample_keys"):
+    """Some hundred keys in ascending order, with similar numbers of versions between them. They lie between `first` and
+    the end of the keys that begin with `last_prefix`. The keys need not exist, and differ from member to member. Only
+    members that know level 6 have this query. Refused: NoSuchBucket."""
+
+    bucket: str
+    first: str
+    last_prefix: str
 
 
-type LifecycleResult = LifecycleFound | ScansFound
+type LifecycleQuery = GetLifecycle | ListScans | SampleKeys
+
+
+type LifecycleResult = LifecycleFound | ScansFound | KeysSampled

@@ -9,6 +9,7 @@ from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
+from metaraft.protocol.queries.sieve import Sieve
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.search import Filter
 
@@ -66,12 +67,13 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
     """One page of versions. `next_after` is where to continue: the (key, revision) of the last entry or row read, or
-    (prefix, None) after a common prefix. It is None at the end."""
+    (prefix, None) after a common prefix. It is None at the end. A sieve has `skipped` so many rows."""
 
     bucket: Bucket
     versions: tuple[ListedVersion, ...]
     prefixes: tuple[str, ...]
     next_after: tuple[str, int | None] | None
+    skipped: int = 0
 
 
 class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -154,6 +156,10 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     with_attributes: bool = False
     after_id: str = ""
     """The id of the version after which the page starts. It takes the place of `after_revision`."""
+    sieve: Sieve | None = None
+    """Ignored with a delimiter, in an alias, and by members that do not know level 6."""
+    last_key: str = ""
+    """Unless it is empty, the listing ends after this key. Ignored in an alias, and by those members too."""
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):

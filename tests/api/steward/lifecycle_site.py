@@ -6,12 +6,17 @@ from api.operations.lifecycle import stored
 from api.operations.lifecycle.json_form import parse_json
 from api.steward.lifecycle import Expiration
 from cluster.limits import Timings
+from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.classes import AddClass
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.rows.schema import Kind
 from tests.api.local_metadata import FakeMetadata
-from tests.metaraft.metadata import COPIES, put
+from tests.metaraft.metadata import COPIES, disk_id, put
 from tests.steady import skip_idle_time
 
 DAY_MS = 86_400_000
@@ -71,3 +76,27 @@ class ExpiringBucket:
 
         rows.scan = counting
         return read
+
+
+IA, GLACIER = "STANDARD_IA", "GLACIER"
+ANY_SIZE = {"ObjectSizeGreaterThan": 0}
+
+
+def moves(conditions=ANY_SIZE, **days_by_class):
+    return {"Filter": conditions, "Transitions": [{"Days": n, "StorageClass": to} for to, n in days_by_class.items()]}
+
+
+class Classes(ExpiringBucket):
+    def __init__(self, versioning=None):
+        super().__init__(versioning)
+        for number in (1, 2, 3):
+            self.do(RegisterDisk(Disk(disk_id(number), f"node{number}", f"zone{number}", 100)))
+        for name in (IA, GLACIER):
+            assert isinstance(self.do(AddClass(name, Replicated(2))), Done)
+
+    def left(self, bucket="b"):
+        versions = self.meta.state.ask(ListVersions(bucket)).versions
+        return ["marker" if one.delete_marker else one.storage_class for one in versions]
+
+    def scan(self):
+        return self.meta.state.ask(GetLifecycle("b")).scan

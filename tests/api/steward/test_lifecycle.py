@@ -7,6 +7,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from api.operations.lifecycle import scan
 from api.operations.lifecycle.rules import _Enabled
 from api.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
@@ -97,7 +98,9 @@ async def test_a_key_with_more_versions_than_a_page_goes_whole_in_one_scan():
     assert await site.work(2) == []
 
 
-async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_across_restarts():
+async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_across_restarts(monkeypatch):
+    monkeypatch.setattr(scan, "STEP_QUERIES_MAX", 1)
+    monkeypatch.setattr(scan, "SKIPPED_PER_ROW", 1)
     site, count = ExpiringBucket(), 2 * STEP_ROWS + 100
     site.fill(count, "in/")
     site.fill(50, "out/")
@@ -116,7 +119,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
             with pytest.raises(Unavailable) if hour < 15 else nullcontext():
                 await Expiration(site.meta, Timings()).work(0)
         assert len(set(read)) == count
-        assert len(read) <= count + 2 * 3, "each page also reads the row after it, and its first key twice"
+        assert len(read) <= count + 2 * 3, "each page also reads two rows after it"
 
 
 @pytest.mark.exhaustive

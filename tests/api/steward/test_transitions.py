@@ -5,41 +5,23 @@ from msgspec.structs import replace
 
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.rules import MOVED_BYTES_MIN, Rules
-from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.classes import AddClass, RemoveClass
-from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.classes import RemoveClass
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.locks import BucketLock, DefaultRetention
-from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
-from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.results import Expired
-from tests.api.steward.lifecycle_site import DAY_MS, ExpiringBucket, days, encoded
-from tests.metaraft.metadata import disk_id, put
-
-IA, GLACIER = "STANDARD_IA", "GLACIER"
-ANY_SIZE = {"ObjectSizeGreaterThan": 0}
-
-
-def moves(conditions=ANY_SIZE, **days_by_class):
-    return {"Filter": conditions, "Transitions": [{"Days": n, "StorageClass": to} for to, n in days_by_class.items()]}
-
-
-class Classes(ExpiringBucket):
-    def __init__(self, versioning=None):
-        super().__init__(versioning)
-        for number in (1, 2, 3):
-            self.do(RegisterDisk(Disk(disk_id(number), f"node{number}", f"zone{number}", 100)))
-        for name in (IA, GLACIER):
-            assert isinstance(self.do(AddClass(name, Replicated(2))), Done)
-
-    def left(self, bucket="b"):
-        versions = self.meta.state.ask(ListVersions(bucket)).versions
-        return ["marker" if one.delete_marker else one.storage_class for one in versions]
-
-    def scan(self):
-        return self.meta.state.ask(GetLifecycle("b")).scan
+from tests.api.steward.lifecycle_site import (
+    ANY_SIZE,
+    DAY_MS,
+    GLACIER,
+    IA,
+    Classes,
+    days,
+    encoded,
+    moves,
+)
+from tests.metaraft.metadata import put
 
 
 async def test_an_object_moves_at_the_midnight_after_its_age_to_the_coldest_class_and_never_back():

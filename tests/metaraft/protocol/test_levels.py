@@ -339,6 +339,13 @@ FIELDS_OF_5 = {
     "Delivery": ["revision"],
 }
 
+FIELDS_OF_6 = {
+    "ScanStep": ["ranges"],
+    "Expire": ["range_number"],
+    "Scan": ["disks"],
+    "RepairProgress": ["count_ms"],
+}
+
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
 UPLOAD = b"u" * 16
 
@@ -400,8 +407,9 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 def test_every_field_of_a_command_has_a_version() -> None:
     known = FIELD_NAMES_OF_1 | {"Which": ["revision", "version_id"]}
-    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items(), *FIELDS_OF_4.items(), *FIELDS_OF_5.items()):
-        known[name] = known.get(name, []) + fields
+    for added in (FIELDS_OF_2, FIELDS_OF_3, FIELDS_OF_4, FIELDS_OF_5, FIELDS_OF_6):
+        for name, fields in added.items():
+            known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_encode_fields__) for kind in structs_in(AnyCommand)} == known
     for kind in structs_in(AnyCommand):
         if kind.__name__ in FIELD_NAMES_OF_1 | FIELDS_OF_2:
@@ -474,6 +482,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
         level = 4 if uses(FIELDS_OF_4, command) else 3 if is_of_level_3(command) else level_in_bb3c8c7(command)
         level = 5 if uses(FIELDS_OF_5, command) else level
         level = 5 if isinstance(command, SetTarget) and command.target.kind == "redis" else level
+        level = 6 if uses(FIELDS_OF_6, command) else level
         assert version_needed(command) == (1 if command == Resume() else level), command
 
 
