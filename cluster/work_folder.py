@@ -50,7 +50,8 @@ _PREFIX = "trilith-run-"
 
 class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     """A finding of the supervisor, with the `words` of its command. A finding that has `nodes` is the cause of their
-    faults. The status adds what the cause means for clients, and then the `remedy`. `progress` needs no operator."""
+    faults. The status adds what the cause means for clients, and then the `remedy`. `progress` needs no operator.
+    `failure` says how the drive of the nodes has failed, if it has."""
 
     severity: Literal["degraded", "advice"]
     text: str
@@ -59,6 +60,7 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     remedy: str = ""
     folder: str = ""
     progress: bool = False
+    failure: str = ""
 
     @property
     def subject(self) -> str:
@@ -163,3 +165,10 @@ def own_names(folder: Path) -> list[str]:
     with suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder / "tls") as found:
         return [*OWN_FILES, *(f"tls/{one.name}" for one in found if not one.name.endswith((".new", ".lock")))]
     return [*OWN_FILES]
+
+
+def read_findings(run: Path) -> list[FolderFinding]:
+    """The findings in the folder `run` of a host; none if its supervisor has written none."""
+    with suppress(OSError, *UNDECODABLE):
+        return msgspec.json.decode((run / FINDINGS_FILE).read_bytes(), type=list[FolderFinding])
+    return []

@@ -79,11 +79,13 @@ class DiskOutcome(Plan, frozen=True):
 
 
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The options of `trilith check`. `read` is BUCKET[/PREFIX], or empty for all objects."""
+    """The options of `trilith check`. `read` is BUCKET[/PREFIX], or empty for all objects. An interrupted check with
+    equal options is continued, unless `restart` is true."""
 
     read: Annotated[str, msgspec.Meta(max_length=1100, pattern=r"^([^./\x00][^\x00]*)?$")] | None = None
     repair: bool = False
     format: Literal["text", "json"] = "text"
+    restart: bool | msgspec.UnsetType = msgspec.UNSET  # left out by default, because earlier releases refuse the field
 
 
 type CheckState = Literal["ok", "differences", "incomplete"]

@@ -160,6 +160,7 @@ class ChunkDaemons:
         self.writer = Writer(self.nodes, metadata, self.budget, config)
         self.reader = Reader(self.nodes, metadata, self.budget, config)
         self._daemons: dict[int, tuple[trio.CancelScope, trio.Event]] = {}
+        self.stores = {}
 
     async def start(self, number: int) -> None:
         """Start a daemon and, if it is configured, wait until its client is connected."""
@@ -184,6 +185,7 @@ class ChunkDaemons:
         node = self.config.chunkd[number]
         ended = trio.Event()
         with trio.CancelScope() as scope, node_store(self.config, node, self.files[number]) as store:
+            self.stores[number] = store
             server = ChunkServer(store, node, self.config, NodeIdentity(self.config.cluster_id, node.name))
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)

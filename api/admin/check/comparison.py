@@ -9,16 +9,20 @@ from itertools import islice
 from typing import Self
 
 import msgspec
+import trio
 
 from api.admin.action import Admin
-from api.admin.check.orphans import Orphans, find_old_orphans, replicas_move
+from api.admin.check.bookmarks import Bookmarks
+from api.admin.check.orphans import Orphans, Searched, find_old_orphans, replicas_move
 from api.admin.check.reading import Read, Reading
-from api.admin.check.replicas import Fault, ReplicaCheck
+from api.admin.check.replicas import AT_ONCE, Fault, ReplicaCheck
 from api.admin.check.trace import trace, version_of
 from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
 from api.steward.orphans import sweep_parts
+from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
+from cluster.tasks import open_calls
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.queries.chunks import Reference
 
@@ -75,6 +79,9 @@ class Report(msgspec.Struct):
     * `disagreeing` lists the first coded chunks with a fragment that is intact, but does not fit the others.
     * `mirrors` has the faults of the mirrors of the metadata.
     * `unwritable` has the disks that take no replicas, each with the reason, if a repair has left chunks without some.
+    * `failed` has the disks that have failed but still respond, each with the reason. `endangered` counts the chunks
+      that cannot be read without them, and `endangered_ids` lists the first of these chunks.
+    * `continued_ms` is when the interrupted check began that this check has continued, or 0.
     """
 
     chunks: int = 0
@@ -101,6 +108,10 @@ class Report(msgspec.Struct):
     disagreeing: list[str] = []
     mirrors: list[str] = []
     unwritable: dict[str, str] = {}
+    failed: dict[str, str] = {}
+    endangered: int = 0
+    endangered_ids: list[str] = []
+    continued_ms: int = 0
 
     @property
     def complete(self) -> bool:
@@ -113,14 +124,21 @@ class Report(msgspec.Struct):
         """No difference was found."""
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_keys = self.read and self.read.keys.failed
-        return self.counters == WrongCounters() and not (of_chunks or of_keys or self.mirrors)
+        return self.counters == WrongCounters() and not (of_chunks or of_keys or self.mirrors or self.failed)
 
 
 class Comparison:
     """One comparison of a cluster. `counters` is None if the counters could not be compared. `reading` is the
     finished verification of the stored bytes, if there was one."""
 
-    def __init__(self, admin: Admin, counters: WrongCounters | None, reading: Reading | None = None) -> None:
+    def __init__(
+        self,
+        admin: Admin,
+        counters: WrongCounters | None,
+        reading: Reading | None = None,
+        bookmarks: Bookmarks | None = None,
+    ) -> None:
+        self._bookmarks = bookmarks or Bookmarks()
         self._admin = admin
         self._counters = counters
         self._faults: Mapping[Place, Fault] = {}
@@ -128,7 +146,7 @@ class Comparison:
         self._differing: set[Place] = set()
         self._corrupt = {} if reading is None else reading.corrupt
         self._disagreeing = set() if reading is None else reading.disagreeing
-        self.report = Report(read=None if reading is None else reading.read)
+        self.report = Report(read=None if reading is None else reading.read, continued_ms=self._bookmarks.continued_ms)
         self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:NAMED_MAX]
 
     async def run(self, *, repair: bool) -> Self:
@@ -138,15 +156,18 @@ class Comparison:
             report.unchecked.append("reference counts and usage: no snapshot of the metadata")
         else:
             report.counters = self._counters
-        check = ReplicaCheck(self._admin)
+        check = ReplicaCheck(self._admin, bookmarks=self._bookmarks)
         space = await check.space()
         self._faults = await check.run(repair=repair)
-        report.made, report.added = check.made, check.added
-        report.chunks, report.beyond = check.chunks, check.beyond
-        report.crowded = check.crowded_beyond
+        scanned = check.scanned
+        report.made, report.added = scanned.made, scanned.added
+        report.chunks, report.beyond = scanned.chunks, scanned.beyond
+        report.crowded = scanned.crowded_beyond
+        report.failed, report.endangered = scanned.failed | check.failed_disks(), scanned.endangered
+        report.endangered_ids = sorted(chunk_id.hex() for _, chunk_id in scanned.endangered_places)
         if repair and not check.silent:
             await self._drop_excess(check)
-        await self._trace()
+        await self._trace({*scanned.endangered_places})
         if repair and (report.faulty or report.beyond):
             statuses = (node.status for node in self._admin.nodes.status())
             report.unwritable = {one.name: one.reason or one.state for one in statuses if one and one.state != "ok"}
@@ -170,15 +191,31 @@ class Comparison:
         self._faults = others | await check.examine(excess)
 
     async def _find_orphans(self) -> None:
-        parts = sweep_parts(self._admin.nodes)
-        for node in self._admin.nodes.up():
+        admin, nodes, limiter = self._admin, self._admin.nodes.up(), trio.CapacityLimiter(AT_ONCE)
+        parts, stored = sweep_parts(admin.nodes), self._bookmarks.load("orphans", dict[bytes, Searched]) or {}
+        searches = {node.disk_id: stored.get(node.disk_id) or Searched(Orphans(node.name)) for node in nodes}
+        errors: dict[str, str] = {}
+
+        def on_page(replicas: int) -> None:
+            self._bookmarks.note("orphans", searches)
+            admin.progress.add(replicas)
+
+        async def search(node: ChunkClient) -> None:
             try:
-                found = await find_old_orphans(self._admin.meta, node, self._admin.config.timings, parts)
+                async with limiter:
+                    await find_old_orphans(
+                        admin.meta, node, admin.config.timings, parts, searches[node.disk_id], on_page
+                    )
             except TrilithError as error:
-                self.report.unchecked.append(f"orphans of {node.name}: {error.code}: {error.message}")
-            else:
-                if found.replicas:
-                    self.report.orphans.append(found)
+                errors[node.name] = f"orphans of {node.name}: {error.code}: {error.message}"
+
+        files = sum(node.status.chunks for node in admin.nodes.status() if node.status)
+        admin.progress.start("files searched for orphans", None if stored else files)
+        async with open_calls() as nursery:
+            for node in nodes:
+                nursery.start_soon(search, node)
+        self.report.unchecked += [errors[node.name] for node in nodes if node.name in errors]
+        self.report.orphans = [one.found for one in searches.values() if one.found.replicas]
 
     @property
     def lost(self) -> frozenset[Place]:
@@ -187,11 +224,11 @@ class Comparison:
 
     # ---- affected objects
 
-    async def _trace(self) -> None:
+    async def _trace(self, endangered: set[Place]) -> None:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
-        self._differing = self._faults.keys() | counts | self._disagreeing
-        await trace(self._admin.meta, self._differing | self._corrupt.keys(), self._note)
+        self._differing = self._faults.keys() | counts | self._disagreeing | endangered
+        await trace(self._admin.meta, self._differing | self._corrupt.keys(), self._note, self._admin.progress)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)

@@ -110,8 +110,9 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
 
     before = await admin.space()
     await check.scan(count, repair=repair, everywhere=without is None)
-    report.chunks, report.silent = check.chunks, sorted({*check.silent, *check.awaited.values()}, key=name_order)
-    report.untold, report.told, report.made = check.unregistered - check.added, check.added, check.made
+    scanned = check.scanned
+    report.chunks, report.silent = scanned.chunks, sorted({*check.silent, *check.awaited.values()}, key=name_order)
+    report.untold, report.told, report.made = scanned.unregistered - scanned.added, scanned.added, scanned.made
     await check.store_count(before, report.lacking, report.missing)
     await trace(admin.meta, is_missing.keys(), note)
     return report

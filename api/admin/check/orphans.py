@@ -8,6 +8,8 @@ dropped from the row. While the steward moves replicas, the chunk's row may be d
 cannot be distinguished from surplus replicas during that time.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
 from api.steward.orphans import HORIZONS, PAGE
@@ -34,23 +36,31 @@ class Orphans(msgspec.Struct):
     chunk_ids: list[str] = []
 
 
+class Searched(msgspec.Struct):
+    """The bookmark of the search on one disk. The search continues `after` a chunk id, or has ended."""
+
+    found: Orphans
+    after: bytes | None = b""
+
+
 def replicas_move(space: SpaceInfo) -> bool:
     """Whether the steward is moving replicas, or has made replicas in its latest repair."""
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
-async def find_old_orphans(meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int = 1) -> Orphans:
-    """Search one disk for old orphans. The steward needs `parts` sweeps to cover it. Raises the errors of the
-    daemon and of the metadata client."""
+async def find_old_orphans(
+    meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int, searched: Searched, on_page: Callable[[int], None]
+) -> None:
+    """Search one disk for old orphans, and keep `searched` current. The steward needs `parts` sweeps to cover the disk.
+    `on_page` gets the size of each page. Raises the errors of the daemon and of the metadata client."""
     old_s = INTERVALS * parts * HORIZONS * timings.horizon_s
-    found = Orphans(node.name)
-    after, more = b"", True
-    while more:
+    found = searched.found
+    while searched.after is not None:
         async with throttled():
-            ids, more = await node.list(after, PAGE, deadline=meta.deadline())
+            ids, more = await node.list(searched.after, PAGE, deadline=meta.deadline())
             if not ids:
+                searched.after = None
                 break
-            after = ids[-1]
             listed = await meta.read(FindOrphans(node.disk_id, ids))
             orphans = tuple(sorted({*listed.chunk_ids}.difference(listed.known)))
             files = await node.files(orphans, deadline=meta.deadline()) if orphans else ()
@@ -65,4 +75,5 @@ async def find_old_orphans(meta: MetaCalls, node: ChunkClient, timings: Timings,
         found.replicas += len(sizes)
         found.bytes += sum(sizes.values())
         found.chunk_ids += [chunk_id.hex() for chunk_id in sizes][: NAMED_MAX - len(found.chunk_ids)]
-    return found
+        searched.after = ids[-1] if more else None
+        on_page(len(ids))

@@ -7,20 +7,24 @@ Rules:
   kept here: the comparison that follows may not see them.
 * A daemon can only compare a fragment with its own id. So this process also reads each coded chunk, encodes it, and
   compares the ids with those of the stripe: only then do any k fragments yield the chunk.
+* The work runs in rounds. All daemons finish a round before the next begins, so one cursor says what is verified.
 * A replica that could not be verified is counted, with the reason. Missing replicas are left to the comparison.
 """
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from itertools import batched
 from typing import NamedTuple
 
 import msgspec
 import trio
 
 from api.admin.action import Admin
+from api.admin.check import bookmarks
+from api.admin.check.bookmarks import Bookmarks, Disks, disks_in
 from api.admin.check.object_keys import KeysRead
 from api.client.names import Name
-from api.data.chunk_rows import Place, batches, read_rows
+from api.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
 from api.steward.repair.decoding import fragments_of, read_stripe
 from api.steward.repair.located import Located
 from api.workers.throttle import throttled
@@ -69,11 +73,25 @@ class Read(msgspec.Struct):
     keys: KeysRead = msgspec.field(default_factory=KeysRead)
 
 
+class _Verified(msgspec.Struct):
+    """The bookmark of a verification, with the values of `Reading`. `cursor` is None at the end."""
+
+    disks: Disks
+    total: int
+    cursor: bytes | None
+    read: Read
+    unread: dict[bytes, Unread]
+    corrupt: list[tuple[Place, list[str]]]
+    disagreeing: list[Place]
+
+
 class Reading:
     """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt. `total` is the number
     of bytes to verify, once they are counted."""
 
-    def __init__(self, admin: Admin, scope: Name | None) -> None:
+    def __init__(self, admin: Admin, scope: Name | None, marks: Bookmarks | None = None) -> None:
+        self._bookmarks = marks or Bookmarks()
+        self._listed: set[Place] = set()
         self._meta = admin.meta
         self._nodes = admin.nodes
         self._timings = admin.config.timings
@@ -87,23 +105,41 @@ class Reading:
 
     async def run(self) -> None:
         """Verify all replicas. Raises Refused (NoSuchBucket), and the errors of the metadata client."""
-        self._progress.start("counting", None)
-        total = 0
-        async with aclosing(self._pages()) as pages:
-            async for page in pages:
-                total += sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
-                total += sum(chunk.size for chunk in page if chunk.fragments)
-        self._progress.start("verifying", total)
-        self.total = total
-        async with open_tasks() as workers:
-            await self._distribute(workers)
+        disks = disks_in((await self._meta.read(GetSpace())).space)
+        cursor: bytes | None = b""
+        old = self._bookmarks.load("read", _Verified)
+        if old and old.disks == disks and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding()):
+            self.total, cursor, self.read, self._unread = old.total, old.cursor, old.read, old.unread
+            self.corrupt, self.disagreeing = dict(old.corrupt), {*old.disagreeing}
+        else:
+            self.total = await self._count_bytes()
+        self._progress.start("verifying", self.total)
+        self._progress.add(self.read.bytes)
+        while cursor is not None:
+            async with open_tasks() as workers:
+                cursor = await self._distribute(workers, cursor)
+            faults = [*self.corrupt.items()], [*self.disagreeing]
+            self._bookmarks.note("read", _Verified(disks, self.total, cursor, self.read, self._unread, *faults))
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
 
-    async def _distribute(self, workers: trio.Nursery) -> None:
-        """Pass each chunk to the task of each disk in its row."""
+    async def _count_bytes(self) -> int:
+        self._progress.start("counting", None)
+        total = 0
+        async with aclosing(self._pages(b"")) as pages:
+            async for page, _ in pages:
+                size = sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
+                size += sum(chunk.size for chunk in page if chunk.fragments)
+                self._progress.add(size)
+                total += size
+        self._listed.clear()
+        return total
+
+    async def _distribute(self, workers: trio.Nursery, start: bytes) -> bytes | None:
+        """Pass each chunk of one round to the task of each disk in its row. Returns where the next round starts."""
         queues: dict[bytes, trio.MemorySendChannel[list[_File]]] = {}
-        async with aclosing(self._pages()) as pages:
-            async for page in pages:
+        until, cursor = trio.current_time() + bookmarks.SAVE_S, None
+        async with aclosing(self._pages(start)) as pages:
+            async for page, cursor in pages:  # noqa: B007 - the last cursor is the result
                 for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
                     if disk_id not in queues:
                         disks = (await self._meta.read(GetSpace())).space.disks
@@ -111,11 +147,15 @@ class Reading:
                         queues[disk_id], queued = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
                         workers.start_soon(self._verify_disk, disk_id, name, queued)
                     files = [(one, file) for one in page for file in one.files if disk_id in file.holders]
-                    await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in files])
+                    for batch in batched(files, QUERIED_MAX, strict=False):
+                        await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in batch])
                 for stripe in (chunk for chunk in page if chunk.fragments):
                     await self._compare_fragments(stripe)
+                if trio.current_time() >= until:
+                    break
         for queue in queues.values():
             queue.close()
+        return cursor
 
     async def _compare_fragments(self, stripe: ListedChunk) -> None:
         """Encode a stripe's chunk again, and compare the ids. One that cannot be read is left to the comparison."""
@@ -135,7 +175,7 @@ class Reading:
     async def _verify_disk(self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_File]]) -> None:
         node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
         if node is None:
-            self._unread[disk_id] = Unread(name, "it did not respond")
+            self._unread.setdefault(disk_id, Unread(name, "it did not respond"))
         async for batch in queued:
             left = batch
             while left and node is not None and disk_id not in self._unread:
@@ -174,22 +214,25 @@ class Reading:
 
     # ---- the chunks
 
-    async def _pages(self) -> AsyncGenerator[Sequence[ListedChunk]]:
-        """All chunks, or those of the versions and uploads in the scope."""
+    async def _pages(self, cursor: bytes) -> AsyncGenerator[tuple[Sequence[ListedChunk], bytes | None]]:
+        """The chunks after a cursor: all, or those of the versions and uploads in the scope.
+        A page has the next cursor."""
         if (scope := self._scope) is None:
-            async for found in self._meta.pages(ListChunks(), throttled):
-                yield found.chunks
+            async for found in self._meta.pages(ListChunks(cursor), throttled):
+                yield found.chunks, found.cursor
             return
         bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
-        listed: set[Place] = set()
-        async for page in self._meta.pages(ListReferences(bucket_id=bucket.bucket_id, prefix=scope.key), throttled):
+        listed, query = self._listed, ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
+        async for page in self._meta.pages(query, throttled):
             # A member of an earlier release lists the references of all buckets.
             within = [one for one in page.references if one.bucket == scope.bucket and one.key.startswith(scope.key)]
             new = {(one.scheme, chunk_id) for one in within for chunk_id in one.chunk_ids} - listed
             if len(listed) < REMEMBERED_MAX:
                 listed |= new
+            chunks: list[ListedChunk] = []
             for scheme, chunk_ids in batches(sorted(new, key=lambda place: place[1])):
-                yield await read_rows(self._meta, scheme, chunk_ids)
+                chunks += await read_rows(self._meta, scheme, chunk_ids)
+            yield chunks, page.cursor
 
 
 def _reason(error: TrilithError) -> str:

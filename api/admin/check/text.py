@@ -8,6 +8,7 @@ from api.admin.check.object_keys import KeysRead
 from api.admin.check.reading import Read
 from api.admin.check.replicas import Fault
 from api.client.progress import shown
+from api.http.timestamps import iso_second
 from api.http.version_ids import which_id
 from cluster.text import human_bytes, plural
 from metaraft.protocol.check import Keyless, WrongCounters
@@ -35,6 +36,9 @@ def describe_report(report: Report, folder: str) -> Iterator[str]:
             f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
         )
     yield from (*_counters(report.counters), *report.mirrors)
+    yield from _failed_disks(report)
+    if report.continued_ms:
+        yield Note(f"some findings are from the interrupted check that began at {iso_second(report.continued_ms)}")
     for wrong in report.wrong_zones:
         yield wrong.describe(folder)
     if report.crowded:
@@ -57,6 +61,13 @@ def describe_report(report: Report, folder: str) -> Iterator[str]:
     yield from _keys(report.read)
     yield _bytes_read(report.read)
     yield _summary(report)
+
+
+def _failed_disks(report: Report) -> Iterator[str]:
+    for name, reason in report.failed.items():
+        yield f"the disk of {name} has failed: {shown(reason)}"
+    if report.endangered:
+        yield Note("do not replace a failed disk that has the only copy of an object; first save what it still serves")
 
 
 def _keys(read: Read | None) -> Iterator[str]:
@@ -87,6 +98,7 @@ def _summary(report: Report) -> str:
     surplus = sum(one.is_short and one.good >= one.required and not one.doubled for one in report.faults)
     counts = {
         "lost": report.lost,
+        "readable only from failed disks": report.endangered,
         "with too few replicas": report.faulty - report.lost - surplus + report.beyond,
         "with a surplus replica that is missing or corrupt": surplus,
         "with several replicas on one host or drive": report.crowded,
@@ -113,6 +125,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.version_ids), "fault in the index of version ids", "faults in the index of version ids"),
         (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
         (len(report.counters.past), "fault in snapshots", "faults in snapshots"),
+        (len(report.failed), "failed disk", "failed disks"),
         (len(report.mirrors), "faulty mirror", "faulty mirrors"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
@@ -131,6 +144,9 @@ def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
     wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree")
     wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
+    for chunk_id in report.endangered_ids:
+        endangered = "can be read only with a failed disk"
+        wrong[chunk_id] = f"{wrong[chunk_id]}, and {endangered}" if chunk_id in wrong else endangered
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
     for affected in objects[:SHOWN_MAX]:

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
+from api.client.progress import Meter
 from api.data.chunk_rows import Place
 from api.http.version_ids import id_of
 from api.workers.throttle import throttled
@@ -14,13 +15,18 @@ type OnObject = Callable[[Reference, set[Place]], object]
 identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
 
 
-async def trace(meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject) -> None:
+async def trace(
+    meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject, progress: Meter | None = None
+) -> None:
     """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
     if not places:
         return
     last: Reference | None = None
     found: set[Place] = set()
+    progress = progress or Meter(None)
+    progress.start("references searched for affected objects", None)
     async for page in meta.pages(ListReferences(), throttled):
+        progress.add(len(page.references))
         for reference in page.references:
             hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
             if not hit:

@@ -7,18 +7,21 @@ import msgspec
 import trio
 
 from api.admin.action import UNOBSERVED, Admin, Observer
+from api.admin.check.bookmarks import Bookmarks, open_bookmarks
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import Deletion, apply_deletion
 from api.admin.check.mirrors import check_mirrors
 from api.admin.check.object_keys import read_object_keys
 from api.admin.check.reading import Reading
 from api.admin.check.text import Note, describe_report, name_of
+from api.admin.local.check_meter import LINES_S, check_meter
 from api.admin.local.counters import compare_counters
 from api.admin.schema import CheckRequest
 from api.admin.session import administer, operate
 from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
+from api.http.timestamps import iso_second
 from api.kms.service import KeyService
 from api.steward.cluster_keys import FileSealer
 from api.terminal import meter, print_json, print_line, reporting_errors, say
@@ -28,17 +31,29 @@ from cluster.exit_codes import CommandExit
 from cluster.outside_proxy import set_proxy
 from cluster.tasks import open_tasks
 from cluster.text import human_bytes
+from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import MetaClient
-
-_PROGRESS_S = 60.0
-"""Interval of the lines of progress, for a log file."""
 
 
 def compare(config: Config, request: CheckRequest, observer: Observer = UNOBSERVED) -> Comparison:
-    """Read and repair as the request says, and compare. Raises Refused (NoSuchBucket) if it names an unknown bucket."""
-    reading = None if request.read is None else _read(config, parse(request.read) if request.read else None, observer)
-    counters = compare_counters(config)
-    return administer(config, lambda admin: Comparison(admin, counters, reading).run(repair=request.repair))
+    """Read and repair as the request says, and compare. An interrupted check with equal options is continued. Raises
+    Refused (NoSuchBucket) if the request names an unknown bucket."""
+    options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair))
+    with open_bookmarks(config.path(config.run), options, restart=request.restart is True) as marks:
+        if marks.continued_ms:
+            observer.note(f"continuing the check that began at {iso_second(marks.continued_ms)}; --restart begins anew")
+        reading = None
+        if request.read is not None:
+            reading = _read(config, parse(request.read) if request.read else None, marks, observer)
+        counters = marks.load("counters", WrongCounters) or compare_counters(config)
+        marks.note("counters", counters)
+
+        async def act(meta: MetaClient, nodes: Nodes) -> Comparison:
+            admin = Admin(config, meta, nodes, progress)
+            return await Comparison(admin, counters, reading, marks).run(repair=request.repair)
+
+        with check_meter(observer.note) as progress:
+            return operate(config, act)
 
 
 def delete_lost(config: Config, before: Report, plan: Deletion, observer: Observer) -> Report:
@@ -54,7 +69,7 @@ def delete_lost(config: Config, before: Report, plan: Deletion, observer: Observ
         observer.note(f"kept {name_of(one)}: {reason}")
 
     administer(config, lambda admin: apply_deletion(admin, plan, on_deleted, on_locked), quiet=True)
-    report = compare(config, CheckRequest()).report
+    report = compare(config, CheckRequest(restart=True)).report
     report.deleted, report.made, report.added = deleted, before.made, before.added
     report.read, report.damaged = before.read, before.damaged
     return report
@@ -68,10 +83,10 @@ def finish(config: Config, request: CheckRequest, report: Report, observer: Obse
         (observer.note if isinstance(line, Note) else observer.line)(line)
     if report.objects_lost:
         note_backups(config, report, observer)
-    if not report.complete:
-        return CommandExit.UNAVAILABLE
     is_damaged = report.damaged and not request.repair and not report.deleted
-    return CommandExit.INCOMPLETE if is_damaged or not report.equal else CommandExit.OK
+    if is_damaged or not report.equal:  # a script that retries after 5 would never report these differences
+        return CommandExit.INCOMPLETE
+    return CommandExit.OK if report.complete else CommandExit.UNAVAILABLE
 
 
 def note_backups(config: Config, report: Report, observer: Observer) -> None:
@@ -82,11 +97,12 @@ def note_backups(config: Config, report: Report, observer: Observer) -> None:
         observer.note(shown(line))
 
 
-def _read(config: Config, scope: Name | None, observer: Observer) -> Reading:
+def _read(config: Config, scope: Name | None, marks: Bookmarks, observer: Observer) -> Reading:
     async def act(meta: MetaClient, nodes: Nodes) -> Reading:
         set_proxy(config.outbound)
         admin = Admin(config, meta, nodes, progress)
-        reading, keys = Reading(admin, scope), KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
+        reading = Reading(admin, scope, marks)
+        keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
         async with open_tasks() as nursery:
             if not progress.is_shown:
                 nursery.start_soon(_note_progress, reading, observer)
@@ -108,11 +124,13 @@ def _read(config: Config, scope: Name | None, observer: Observer) -> Reading:
 
 
 async def _note_progress(reading: Reading, observer: Observer) -> None:
-    read = reading.read
     while True:
-        await trio.sleep(_PROGRESS_S)
+        await trio.sleep(LINES_S)
+        read = reading.read
         if reading.total:
             observer.note(f"verified {human_bytes(read.bytes)} of {human_bytes(reading.total)}: {read.corrupt} corrupt")
+        else:
+            observer.note("counting the bytes to verify")
 
 
 class _Output(Observer):

@@ -3,19 +3,39 @@
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+import lmdb
 import msgspec
 
+from api.admin.local.check_meter import check_meter
 from api.admin.local.saving import save_snapshot
-from api.terminal import meter, print_json, reporting_errors, say
+from api.client.progress import Meter
+from api.terminal import print_json, reporting_errors, say
 from cluster.config import FILE_NAME, Config, load
 from cluster.linux import fcntl
 from metaraft.check.references import compare
 from metaraft.protocol.check import WrongCounters
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot, roomy_folder
+
+_ROWS_PER_STEP = 10_000
+
+
+class _CountingReader(LmdbReader):
+    """Shows the progress of long scans."""
+
+    def __init__(self, txn: "lmdb.Transaction[bytes]", progress: Meter) -> None:
+        super().__init__(txn)
+        self._progress = progress
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for number, row in enumerate(super().scan(start, stop), 1):
+            if not number % _ROWS_PER_STEP:
+                self._progress.add(_ROWS_PER_STEP)
+            yield row
 
 
 def compare_counters(config: Config) -> WrongCounters | None:
@@ -34,19 +54,20 @@ def main(folder: str) -> None:
     """The child process, which prints the result as JSON."""
     config = load(Path(folder, FILE_NAME))
     logs = Path(config.home, config.run)
-    with meter() as progress, ExitStack() as opened:
+    with ExitStack() as opened:
         if (roomy := roomy_folder(logs, Path(config.base))) != logs:
             roomy = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=roomy)))
         file = roomy / "check.snapshot"
         # All checks use one file name, one after the other. So the next check replaces what a killed one has left.
-        with (config.path(config.run) / "check.lock").open("a") as lock:
+        with (config.path(config.run) / "check.lock").open("a") as lock, check_meter(say, in_bytes=True) as progress:
             progress.start("waiting for another check", None)
             fcntl.flock(lock, fcntl.LOCK_EX)
             save_snapshot(config, file, progress, replace=True)
             txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed
-        progress.start("comparing references", None)
-        found = compare(LmdbReader(txn))
+        with check_meter(say) as progress:
+            progress.start("rows compared for references", None)
+            found = compare(_CountingReader(txn, progress))
     print_json(found)
 
 

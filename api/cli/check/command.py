@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import click
+import msgspec
 
 from api.admin.check.lost import plan_deletion
 from api.admin.check.text import describe_objects
@@ -44,6 +45,7 @@ POLL_S = 5.0
 @click.option(
     "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
 )
+@click.option("--restart", is_flag=True, help="Begin anew, although an interrupted check could be continued.")
 @click.option("--latest", is_flag=True, help="Print the result of the last check from the console or a laptop.")
 @yes_option
 @endpoint_option()
@@ -53,6 +55,7 @@ def check(
     read: str | None,
     repair: bool,
     delete_lost: bool,
+    restart: bool,
     latest: bool,
     yes: bool,
     endpoint: str | None,
@@ -62,15 +65,16 @@ def check(
 
     \b
     Exit codes: 0 no differences; 3 no such bucket;
-    5 a daemon did not respond, or something else could not be compared;
+    5 no differences, but a daemon did not respond, or something else could not be compared;
     8 differences, or corrupt replicas without --repair.
     """
     if latest:
-        if read is not None or repair or delete_lost or as_json:
+        if read is not None or repair or delete_lost or restart or as_json:
             raise click.UsageError("--latest prints a check with the options that it was started with")
         sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
     _require_valid_options(read, endpoint, delete_lost=delete_lost)
-    request, printer = CheckRequest(read, repair, "json" if as_json else "text"), _Printer(as_json=as_json)
+    request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
+    printer = _Printer(as_json=as_json)
     if read:
         parse(read)  # refuses an invalid name before anything is sent
     if not delete_lost and (remote := find_remote_operator(directory, endpoint)):

@@ -257,7 +257,8 @@ class FolderSet(ExitStack):
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.own):
             return None
         if one.failure:
-            return cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_failure(one))
+            failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_failure(one))
+            return replace(failed, failure=one.failure)
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
             return cause(f"the folder {name} is missing", remedy if nodes else "Create it on its drive")

@@ -1,20 +1,13 @@
 """The folders of this host in the status, as its supervisor sees them (`api.host.folders`)."""
 
-from contextlib import suppress
-
-import msgspec
-
 from api.operator.status.report import Cause, Report, Survey
-from cluster.errors import UNDECODABLE
-from cluster.work_folder import FINDINGS_FILE, FolderFinding
+from cluster.work_folder import read_findings
 
 
 def read(survey: Survey, report: Report) -> None:
     """Report the folders that do not work, a change of the drives, and the files that were mended."""
-    with suppress(OSError, *UNDECODABLE):
-        data = (survey.config.place(survey.config.run) / FINDINGS_FILE).read_bytes()
-        for one in msgspec.json.decode(data, type=list[FolderFinding]):
-            survey.covered.update(one.nodes)
-            cause = Cause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None
-            text = one.text if cause else one.with_remedy
-            report.add(one.severity, text, *one.words, cause=cause, progress=one.progress, folder=one.folder)
+    for one in read_findings(survey.config.place(survey.config.run)):
+        survey.covered.update(one.nodes)
+        cause = Cause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None
+        text = one.text if cause else one.with_remedy
+        report.add(one.severity, text, *one.words, cause=cause, progress=one.progress, folder=one.folder)

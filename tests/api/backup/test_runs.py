@@ -93,7 +93,7 @@ async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_
         done = await site.command("backup", "add", tmp_path, "--full", "--keep=1", "--json", code=8)
         assert [one["key"] for one in json.loads(done.stdout)["run"]["lost"]["named"]] == ["lost"]
         assert len(site.files("runs")) == 2
-        said = (await site.command("check", code=5)).stderr
+        said = (await site.command("check", code=8)).stderr
         assert f"has 1 of 2 lost chunks; `trilith backup check --repair --from {tmp_path} --dir" in said
         done = await site.command("backup", "check", "--repair", "--from", tmp_path, code=8)
         assert "took 1 chunk" in done.stderr

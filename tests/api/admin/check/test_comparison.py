@@ -10,7 +10,7 @@ import trio
 
 from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import apply_deletion, plan_deletion
-from api.admin.check.orphans import INTERVALS, Orphans, find_old_orphans
+from api.admin.check.orphans import INTERVALS, Orphans, Searched, find_old_orphans
 from api.admin.check.replicas import Fault, ReplicaCheck
 from api.data import layout
 from api.steward.orphans import HORIZONS
@@ -44,6 +44,12 @@ async def lose(o: LocalOperations, key: str) -> str:
     for file in files_of(o, chunk):
         file.unlink()
     return chunk
+
+
+async def old_orphans(o, node, timings):
+    searched = Searched(Orphans(node.name))
+    await find_old_orphans(admin_of(o).meta, node, timings, 1, searched, lambda _: None)
+    return searched.found
 
 
 def under_replicated(o: LocalOperations) -> UnderReplicated | None:
@@ -158,21 +164,19 @@ async def test_a_repair_and_its_report_take_one_scan(o: LocalOperations) -> None
     file, admin = files_of(o, await chunk_of(o, "k"))[0], admin_of(o)
     file.unlink()
     assert (await Comparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
-    assert (admin.progress.counts, file.exists()) == ([1], True)
+    assert (admin.progress.counts, file.exists()) == ([0, 1, 1, 1, 1], True)  # one page of rows, and of each disk
 
 
 async def test_only_old_orphans_are_counted(o: LocalOperations) -> None:
     await stored(o, "k")
     o.disks.chunk_file(1, b"o" * 32).write_bytes(bytes(100))
     timings, node = o.disks.config.timings, o.disks.clients[1]
-    assert await find_old_orphans(admin_of(o).meta, node, timings) == Orphans(node.name)
+    assert await old_orphans(o, node, timings) == Orphans(node.name)
     (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
     assert file is not None
     assert file.age_s < 60
     at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
-    assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(
-        node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()]
-    )
+    assert await old_orphans(o, node, at_once) == Orphans(node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()])
 
 
 async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
@@ -181,7 +185,7 @@ async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
     drop = DropHolder(COPIES, bytes.fromhex(await chunk_of(o, "k")), node.disk_id)
     await o.meta.commit(drop, deadline=trio.current_time() + 10)
     at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
-    assert await find_old_orphans(admin_of(o).meta, node, at_once) == Orphans(node.name)
+    assert await old_orphans(o, node, at_once) == Orphans(node.name)
 
 
 async def with_excess_holder(o: LocalOperations) -> tuple[str, ChunkClient]:

@@ -1,6 +1,7 @@
 """`trilith check --read`: which replicas the daemons verify, and what the report says about them."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -87,10 +88,10 @@ async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
         ]
 
 
-def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def operate(*_):
         raise Refused("NoSuchBucket", "no bucket 'nosuch'")
 
     monkeypatch.setattr(check, "operate", operate)
-    monkeypatch.setattr(command, "config_of", lambda _: None)
+    monkeypatch.setattr(command, "config_of", lambda _: SimpleNamespace(cluster_id="", run="", path=tmp_path.joinpath))
     assert CliRunner().invoke(main, ["check", "--read", "nosuch"]).exit_code == 3

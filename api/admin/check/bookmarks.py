@@ -1,0 +1,110 @@
+"""Keeps the progress of a long check in a file, so that the next check with the same options continues there.
+
+Each part of a check has a **bookmark**: a struct with its cursors and with all that it has found before them. The parts
+run one after the other. A part calls `note` only when its bookmark is consistent.
+"""
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+from blake3 import blake3
+
+from cluster.disk import lock_file, write_file
+from cluster.errors import UNDECODABLE
+from metaraft.protocol.model import SpaceInfo
+
+FILE_NAME = "check.progress"
+
+SAVE_S = 30.0
+"""How often the progress is stored. A quicker check writes no file (chosen)."""
+
+PAUSED_S_MAX = 86_400.0
+"""A check that was interrupted longer ago is not continued, because its findings are too old (chosen)."""
+
+_DIGEST_BYTES = 32
+
+type Disks = list[tuple[bytes, str, str]]
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    options: bytes
+    began_ms: int
+    saved_ms: int
+    parts: dict[str, msgspec.Raw]
+
+
+def disks_in(space: SpaceInfo) -> Disks:
+    """What must not have changed since a bookmark about replicas was made."""
+    return sorted((disk.disk_id, disk.state, disk.zone) for disk in space.disks)
+
+
+class Bookmarks:
+    """The bookmarks of one check. Without a `file` nothing is kept. `options` identifies the cluster and the kind of
+    check. `continued_ms` is when the interrupted check began whose bookmarks the file had, or 0."""
+
+    def __init__(self, file: Path | None = None, options: bytes = b"") -> None:
+        self._file = file
+        self._options = options
+        self._parts: dict[str, object] = {}
+        self._began_ms = _now_ms()
+        self._saved_at = time.monotonic()
+        self.continued_ms = 0
+        with suppress(OSError, *UNDECODABLE):
+            content = file.read_bytes() if file is not None else b""
+            if (encoded := content[_DIGEST_BYTES:]) and blake3(encoded).digest() == content[:_DIGEST_BYTES]:
+                stored = msgspec.msgpack.decode(encoded, type=_Stored)
+                if stored.options == options and 0 <= self._began_ms - stored.saved_ms <= 1000 * PAUSED_S_MAX:
+                    self._parts.update(stored.parts)
+                    self._began_ms = self.continued_ms = stored.began_ms
+
+    def load[T](self, name: str, kind: type[T]) -> T | None:
+        """The bookmark that the interrupted check has left for a part."""
+        if isinstance(part := self._parts.get(name), msgspec.Raw):
+            with suppress(*UNDECODABLE):  # another release has written it
+                return msgspec.msgpack.decode(part, type=kind)
+        return None
+
+    def note(self, name: str, bookmark: object) -> None:
+        """Set the bookmark of a part, and store all bookmarks if that is due. Blocks while it stores them."""
+        self._parts[name] = bookmark
+        if self._file is not None and time.monotonic() >= self._saved_at + SAVE_S:
+            parts = {name: msgspec.Raw(msgspec.msgpack.encode(part)) for name, part in self._parts.items()}
+            encoded = msgspec.msgpack.encode(_Stored(self._options, self._began_ms, _now_ms(), parts))
+            with suppress(OSError):  # a full drive must not end the check
+                write_file(self._file, blake3(encoded).digest() + encoded, 0o600)
+            self._saved_at = time.monotonic()
+
+
+@contextmanager
+def open_bookmarks(folder: Path, options: bytes, *, restart: bool) -> Iterator[Bookmarks]:
+    """The bookmarks in a folder, which are removed when the block ends without an error. `restart` removes them first.
+    A check that runs beside another check has no file."""
+    name = f"{FILE_NAME}.{blake3(options).hexdigest(4)}"
+    file, lock = folder / name, None
+    with suppress(OSError):
+        lock = lock_file(folder / f"{FILE_NAME}.lock")
+    if lock is None:
+        yield Bookmarks()
+        return
+    try:
+        _remove_old(folder, file if restart else None)
+        yield Bookmarks(file, options)
+        _remove_old(folder, file)
+    finally:
+        os.close(lock)
+
+
+def _remove_old(folder: Path, unwanted: Path | None) -> None:
+    """Each kind of check has its own file, so that a quick check does not discard the progress of a long one."""
+    for file in folder.glob(f"{FILE_NAME}.{'?' * 8}"):
+        with suppress(OSError):
+            if file == unwanted or file.stat().st_mtime < time.time() - PAUSED_S_MAX:
+                file.unlink()
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
