@@ -641,7 +641,7 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
 )
 @reporting_errors()
 def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]) -> None:
-    """Build large clusters in FOLDER, and measure their upkeep (default: all STEPS) beside 20 PUTs a second.
+    """Build large clusters in FOLDER, and measure their upkeep (default: all STEPS) beside 5 PUTs a second.
 
     Each object has one chunk, and needs 4.5 kB on the drive. Each of the three members may use a quarter of its
     database's size as memory, which needs root. The same command continues an interrupted run. The clusters stay in

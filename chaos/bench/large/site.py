@@ -31,10 +31,10 @@ from metaraft.protocol.queries.buckets import GetUsage
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.storage.member_folder import store_directory
 
-PUTS_PER_S = 20
-_WRITERS = 4
+PUTS_PER_S = 5
+_WRITERS = 2
 _SAMPLES = 200
-_POLL_S = 0.5
+_POLL_S = 1.0
 _RESPONSE_S = 60.0
 _START_S = 1800.0
 _COMMANDS = "commands"

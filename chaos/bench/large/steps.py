@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from chaos.bench.large.build import OLD_DAYS
 from chaos.bench.large.site import Site
-from chaos.bench.large_database import leader_slot
 from cluster.config import MirrorConfig
 from cluster.local.create import STEWARD_NAME
+from metaraft.members.operator import member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note
 from metaraft.protocol.model import DEFAULT_BUCKET
@@ -21,7 +21,8 @@ _BACKUP, _RESTORED = "metadata.snapshot", "restored"
 async def _replace_member(site: Site) -> int:
     """A follower loses its folder, and its successor copies the database."""
     config = site.roles.config
-    node = config.member[await leader_slot(site.operator.client) % len(config.member)]
+    found = min(await site.members(), key=lambda one: (not one.is_learner, one.role == "leader"))
+    node = member_of(config, found.name)  # an interrupted replacement has left a learner
     site.replaced = node.name
     site.roles.kill(node.name)
     shutil.rmtree(config.path(node.directory))
@@ -69,7 +70,7 @@ async def _expire(site: Site) -> int:
         return await site.built_objects_left() <= target
 
     site.start(STEWARD_NAME)
-    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(OLD_DAYS // 2))
+    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(OLD_DAYS // 2), "--yes")
     await site.until(has_ended)
     return max(1, 10 * due)
 
