@@ -36,6 +36,7 @@ from chaos.bench import (
     overload,
     overwrites,
     replacement,
+    saturation,
     snapshots,
     stalls,
     upkeep,
@@ -576,6 +577,30 @@ def measure_leader(release: Path | None, seconds: float) -> None:
         leader.run(folder, release, seconds, click.echo)
 
 
+@click.command("saturation")
+@click.argument("workloads", nargs=-1, type=click.Choice(saturation.WORKLOADS))
+@_release_option
+@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Rounds of each workload.")
+@click.option("--commands", type=_COUNT, default=8000, show_default=True, help="Commands in a round.")
+@_benchmark
+def measure_saturation(
+    workloads: tuple[str, ...], release: Path | None, rounds: int, commands: int, folder: Path, json_file: Path | None
+) -> None:
+    """Measure the CPU time of three members for a command, with 256 commands in flight.
+
+    Each workload (default: all) runs on the path for a cached database and on the path for a cold database.
+    """
+    costs = saturation.run(folder, release, workloads or saturation.WORKLOADS, rounds, commands)
+    by_case = {(cost.workload, cost.is_release, cost.is_cold): cost for cost in costs}
+    _print_head("workload", "program", "path", "leader µs", "follower µs", "leader to release", "leader to warm")
+    for (workload, is_release, is_cold), cost in by_case.items():
+        bases = by_case.get((workload, True, is_cold)), by_case[workload, is_release, False]
+        ratios = ("-" if base is None or base is cost else f"{cost.ratio_to(base):.2f}" for base in bases)
+        times = f"{median(cost.leader_us):.0f}", f"{median(cost.follower_us):.0f}"
+        _print_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
+    _save(costs, json_file)
+
+
 @click.command("listings")
 @click.option("--few", default=10_000, show_default=True, help="Keys in the small bucket.")
 @click.option("--many", default=1_000_000, show_default=True, help="Keys in the large bucket.")
@@ -693,6 +718,7 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_overload,
     measure_fairness,
     measure_leader,
+    measure_saturation,
     measure_replacement,
     measure_large,
     measure_listings,

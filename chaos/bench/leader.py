@@ -107,7 +107,7 @@ class _Site:
         return self.call(measure)
 
 
-def _threads_ns(pid: int) -> Counter[str]:
+def threads_ns(pid: int) -> Counter[str]:
     """The CPU time of each thread so far (Linux, scheduler/sched-stats)."""
     found = Counter[str]()
     for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -117,7 +117,7 @@ def _threads_ns(pid: int) -> Counter[str]:
 
 
 async def _costs_ms(pid: int, seconds: float, operations: list[Operation]) -> list[float]:
-    done, before, until = 0, _threads_ns(pid), trio.current_time() + seconds
+    done, before, until = 0, threads_ns(pid), trio.current_time() + seconds
 
     async def repeat(operation: Operation) -> None:
         nonlocal done
@@ -128,7 +128,7 @@ async def _costs_ms(pid: int, seconds: float, operations: list[Operation]) -> li
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(repeat, operation)
-    return [used_ns / done / 1e6 for used_ns in (_threads_ns(pid) - before).values()]
+    return [used_ns / done / 1e6 for used_ns in (threads_ns(pid) - before).values()]
 
 
 def _lister(target: Target) -> Operation:

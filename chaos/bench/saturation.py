@@ -1,0 +1,192 @@
+"""What a command costs three members that always have many commands in flight.
+
+With few commands in an entry, the cost of the entry hides the cost of a command. So the commands go directly to the
+members, over TLS. Each release runs two clusters. The members of the second cluster treat their database as cold
+although all its pages are cached, which shows what the cold path itself costs (`metaraft.rows.cold_pages`).
+
+All clusters get the same commands, so their databases are equally large. The clusters take turns in a shuffled order,
+because the speed of a machine drifts. Each figure is the median of its rounds.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from pathlib import Path
+from random import Random
+from statistics import median
+
+import msgspec
+import trio
+
+from chaos.bench.large_database import leader_slot
+from chaos.bench.leader import threads_ns
+from chaos.bench.throughput import connected_to_members
+from chaos.harness.processes import Roles
+from cluster.limits import KIB, Timings
+from cluster.local.create import Shape, create
+from cluster.ports import free_ports
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.chunks import Ack, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
+from metaraft.protocol.model import Checksum, ChunkRef, Disk, Part, Parts, Replicated
+
+IN_FLIGHT = 256
+WORKLOADS = ("put", "overwrite", "delete", "versioned-put")
+"""`versioned-put` adds a second version to each key of a bucket with versioning and lifecycle rules."""
+
+_LEVEL = 5  # the first level with all that these commands use
+_OBJECT_BYTES = 64 * KIB
+_OWNER = "0" * 64
+_BUCKET_IDS = {"plain": 1, "versioned": 2}
+_SCHEME = Replicated(3)
+_DISKS = [Disk(bytes([number]) * 16, f"disk-{number}", f"zone-{number}", 1) for number in (1, 2, 3)]
+_WAIT_S = 120.0
+_PATIENT = Timings(election_timeout_min_s=3, election_timeout_max_s=6, leader_fallback_s=6)  # for a busy machine
+
+_ON_ONE_PATH = """
+import runpy, sys
+from metaraft.rows.cold_pages import ColdPages
+ColdPages.has_faults = sys.argv[1] == "cold"
+del sys.argv[: sys.argv.index("-m") + 1]
+runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+"""
+"""Its arguments are `warm` or `cold`, and the command line of a member. The warm path is fixed too, because a single
+slow page fault on a busy machine would move a member to the cold path."""
+
+
+class Cost(msgspec.Struct, frozen=True):
+    """The CPU time for one command in each round, in all threads of the leader and of one follower."""
+
+    workload: str
+    is_release: bool
+    is_cold: bool
+    leader_us: list[float] = []
+    follower_us: list[float] = []
+
+    def ratio_to(self, other: "Cost") -> float:
+        """The median over the rounds of the leader's time, divided by the time of the other leader."""
+        return median(own / others for own, others in zip(self.leader_us, other.leader_us, strict=True))
+
+
+def run(folder: Path, release: Path | None, workloads: Sequence[str], rounds: int, count: int) -> list[Cost]:
+    """Measure this program and the source tree `release`, with `count` commands in a round. Raises RuntimeError if a
+    member does not start or the leader changes, and the errors of `MetaClient.commit`."""
+    with ExitStack() as stop:
+        sites = [_Site(folder, source, is_cold) for source in {None: 0, release: 0} for is_cold in (False, True)]
+        for site in sites:
+            stop.callback(site.roles.end)
+            site.start()
+        return trio.run(_measure, sites, workloads, rounds, count)
+
+
+def puts(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
+    """A command for each key that writes an object with one new chunk, as the API does."""
+
+    def put(key: str) -> PutObject:
+        chunk_id, md5 = random.randbytes(32), random.randbytes(16)
+        part = Part(_OBJECT_BYTES, md5, (ChunkRef(chunk_id, 0, _OBJECT_BYTES, _OBJECT_BYTES),), _SCHEME)
+        return PutObject(
+            bucket=bucket,
+            bucket_id=_BUCKET_IDS[bucket],
+            key=key,
+            size=_OBJECT_BYTES,
+            etag=md5.hex(),
+            content_type="application/octet-stream",
+            body=Parts((part,)),
+            chunks=(StoredChunk(chunk_id, _OBJECT_BYTES, tuple(Ack(disk.disk_id, 0) for disk in _DISKS)),),
+            checksums={"MD5": Checksum(md5), "CRC64NVME": Checksum(random.randbytes(8))},
+            owner=_OWNER,
+        )
+
+    return [*map(put, keys)]
+
+
+def first_commands() -> Iterator[AnyCommand]:
+    """The commands that create the disks and the buckets."""
+    yield from map(RegisterDisk, _DISKS)
+    yield from (CreateBucket(name, _OWNER, _SCHEME) for name in _BUCKET_IDS)
+    yield SetVersioning("versioned", "enabled")
+    yield SetLifecycle("versioned", b"no steward reads these rules")
+
+
+def _round(workload: str, count: int, random: Random) -> tuple[list[AnyCommand], list[AnyCommand]]:
+    """The commands that prepare a round, and the commands that are measured."""
+    keys = [random.randbytes(31).hex() for _ in range(count)]
+    bucket = "versioned" if workload == "versioned-put" else "plain"
+    before = [] if workload == "put" else puts(bucket, keys, random)
+    return before, [DeleteObject(bucket, key) for key in keys] if workload == "delete" else puts(bucket, keys, random)
+
+
+class _Site:
+    """The three members of one cluster. Its other roles do not run."""
+
+    client: MetaClient
+
+    def __init__(self, folder: Path, source: Path | None, is_cold: bool) -> None:
+        self.is_release, self.is_cold = source is not None, is_cold
+        path = "cold" if is_cold else "warm"
+        folder /= f"{'release' if source else 'own'}-{path}"
+        port, admin_port = free_ports(2)
+        shape = Shape(chunkds=1, transport="tcp", port=port, admin_port=admin_port)
+        create(folder, shape, founding_level=_LEVEL, timings=_PATIENT)
+        self.roles = Roles(folder)
+        self._wrap = ["env", f"PYTHONPATH={source}"] if source else []
+        self._wrap += [sys.executable, "-P", "-c", _ON_ONE_PATH, path]
+
+    def start(self) -> None:
+        for member in self.roles.config.member:
+            self.roles.start(member.name, wait=False, wrap=self._wrap)
+        for member in self.roles.config.member:
+            self.roles.wait_ready(member.name)
+
+    async def commit(self, commands: Iterable[AnyCommand], in_flight: int = IN_FLIGHT) -> None:
+        """Returns when all members have applied the commands."""
+        waiting = iter(commands)
+
+        async def send() -> None:
+            for command in waiting:
+                await self.client.commit(command, deadline=trio.current_time() + _WAIT_S)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(in_flight):
+                nursery.start_soon(send)
+        with trio.fail_after(_WAIT_S):
+            while True:
+                found = await self.client.status()
+                if min(status.applied for status in found) >= max(status.commit for status in found):
+                    return
+                await trio.sleep(0.1)
+
+    async def measure(self, commands: Sequence[AnyCommand], cost: Cost) -> None:
+        """Add a round to `cost`."""
+        leader = await leader_slot(self.client)
+        pids = {member.slot: self.roles.processes[member.name].pid for member in self.roles.config.member}
+        before = {slot: threads_ns(pid) for slot, pid in pids.items()}
+        await self.commit(commands)
+        used_us = {slot: (threads_ns(pid) - before[slot]).total() / 1000 / len(commands) for slot, pid in pids.items()}
+        if self.client.leader != leader:
+            raise RuntimeError("another member has become the leader during the measurement")
+        cost.leader_us.append(used_us.pop(leader))
+        cost.follower_us.append(median(used_us.values()))
+
+
+async def _measure(sites: list[_Site], workloads: Sequence[str], rounds: int, count: int) -> list[Cost]:
+    random = Random(1)
+    costs = {(name, site): Cost(name, site.is_release, site.is_cold) for name in workloads for site in sites}
+    async with AsyncExitStack() as stop:
+        warming = _round("put", count, random)[1]
+        for site in sites:
+            site.client = await stop.enter_async_context(connected_to_members(site.roles.config))
+            await site.commit(first_commands(), in_flight=1)
+            await site.commit(warming)
+        for name in [name for name in workloads for _ in range(rounds)]:
+            before, commands = _round(name, count, random)
+            for site in sites:
+                await site.commit(before)
+            for site in random.sample(sites, len(sites)):
+                await site.measure(commands, costs[name, site])
+    return [*costs.values()]
