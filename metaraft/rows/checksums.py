@@ -25,11 +25,22 @@ def seal(key: bytes, value: bytes) -> bytes:
     return value + _pack_crc(crc32c(key + value))
 
 
+def seal_and_hash(key: bytes, value: bytes) -> tuple[bytes, int]:
+    """The results of `seal` and `row_hash` in one call."""
+    checksum = _pack_crc(crc32c(row := key + value))
+    return value + checksum, int.from_bytes(_blake3(row + checksum + _pack_length(len(key))).digest(16), "little")
+
+
 def unseal(key: bytes, stored: bytes) -> bytes:
     """The value without its checksum. Raises Corrupt (RowRot) if that is wrong."""
     if crc32c(key + stored) != RESIDUE:
-        raise Corrupt("RowRot", f"the row {key.hex()} is not what its checksum says")
+        raise rotten(key)
     return stored[:-4]
+
+
+def rotten(key: bytes) -> Corrupt:
+    """The error for a row whose checksum is wrong."""
+    return Corrupt("RowRot", f"the row {key.hex()} is not what its checksum says")
 
 
 def row_hash(key: bytes, stored: bytes) -> int:

@@ -19,7 +19,7 @@ import lmdb
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MAP_BYTES_MIN
 from cluster.machine import memory_bytes
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, seal_and_hash, unseal
 
 type _Transaction = lmdb.Transaction[bytes]
 type _Cursor = lmdb.Cursor[bytes]
@@ -206,13 +206,11 @@ class LmdbReader:
             yield key, unseal(key, stored)
 
 
-class LmdbRows:
+class LmdbRows(LmdbReader):
     """`Rows` in one LMDB write transaction. `set_hash` is updated with every change."""
 
     def __init__(self, txn: "lmdb.Transaction[Any]", set_hash: int) -> None:
-        reader = LmdbReader(txn)
-        self.get, self.first, self.scan = reader.get, reader.first, reader.scan
-        self._txn, self._get = txn, txn.get
+        super().__init__(txn)
         self._sum = set_hash
         self._summed = 0  # changes that are in the sum
         self.changes: list[tuple[bytes, int]] = []
@@ -225,9 +223,8 @@ class LmdbRows:
         return self._sum % SET_HASH_MODULUS
 
     def put(self, key: bytes, value: bytes) -> None:
-        stored = seal(key, value)
+        stored, by = seal_and_hash(key, value)
         old = self._get(key)
-        by = row_hash(key, stored)
         if old is not None:
             unseal(key, old)
             by -= row_hash(key, old)
@@ -237,10 +234,10 @@ class LmdbRows:
         self.changes.append((key, by))
 
     def insert(self, key: bytes, value: bytes) -> None:
-        stored = seal(key, value)
+        stored, by = seal_and_hash(key, value)
         new = self._put(key, stored, is_new=True)
         assert new, "an inserted row is new"
-        self.changes.append((key, row_hash(key, stored)))
+        self.changes.append((key, by))
 
     def delete(self, key: bytes) -> None:
         old = self._pop(key)

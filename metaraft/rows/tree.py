@@ -21,14 +21,11 @@ Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit 
 
 import ctypes
 import struct
-from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from hashlib import sha256
 
 import lmdb
-from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
 
@@ -50,17 +47,71 @@ _FILE_HEADER = struct.Struct("=102xH32xQQ")  # the depth of the tree, its root, 
 _KEY_AT = HEADER.size + NODE.size  # from a pointer to its key; the size of the key is the word before
 _LOWER, _UPPER, _POINTERS = 10, 11, 12  # words of a page: the bytes of its pointers, its first node, the first pointer
 
+_WRONG_STRUCTURE = "has a wrong header or a wrong pointer"
+
 _BRANCHES_KEPT = 1024
-"""How many branch pages stay parsed (chosen: a database of 200 MB has about this many, and they take 4 MB)."""
+"""How many branch pages stay parsed (chosen: a database of 200 MB has about this many, and they take 10 MB)."""
 
 _find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
 _LENGTH = ctypes.c_ssize_t()  # its second result, which nobody reads
 
-type _Branch = tuple[object, list[bytes], array[int]]
+type _Bisect = Callable[..., int]
 
 type Root = tuple[int, int, int]
 """The depth and the root page of the tree that a transaction has committed, and the last page of the file."""
+
+
+class _Branch:
+    """A branch page whose nodes fill it."""
+
+    __slots__ = ("_keys", "_pointers", "_sizes", "page")
+
+    def __init__(self, page: bytes, number: int) -> None:
+        """Raises Corrupt (StoreRot) if the page breaks a rule."""
+        own, _, kind, lower, upper = HEADER.unpack_from(page)
+        view = memoryview(page)
+        try:
+            pointers, sizes = view[HEADER.size :][:lower].cast("H").tolist(), view[_KEY_AT - 2 :].cast("H")
+            ends = {at + sizes[at >> 1] + 9 & ~1 for at in pointers}  # a node has an even size
+        except (IndexError, TypeError):
+            raise _damaged(number, _WRONG_STRUCTURE) from None
+        # The nodes fill their space if each node, and the end of the page, follows exactly one node or the free space.
+        ends.add(upper)
+        is_filled = 0 < len(pointers) < len(ends) and ends == {*pointers, len(page) - HEADER.size}
+        if not is_filled or own != number or kind != BRANCH:
+            raise _damaged(number, _WRONG_STRUCTURE)
+        self.page, self._pointers, self._sizes = page, pointers, sizes
+        self._keys: list[bytes] | None = None
+
+    def child(self, key: bytes, bisect: _Bisect) -> tuple[bytes, int, bytes]:
+        """The number of the child for a key, between the keys around that child. LMDB ignores the first key."""
+        page, pointers, sizes, keys = self.page, self._pointers, self._sizes, self._keys
+        if keys is None:  # most branches of a large tree are searched only once, which needs few of their keys
+            self._keys = []
+
+            def key_at(at: int) -> bytes:
+                return page[at + _KEY_AT : at + _KEY_AT + sizes[at >> 1]]
+
+            after = bisect(pointers, key, 1, key=key_at)
+            low = key_at(pointers[after - 1]) if after > 1 else b""
+            high = key_at(pointers[after]) if after < len(pointers) else END
+        else:
+            keys = keys or self._parse_keys()
+            after = bisect(keys, key, 1)
+            low, high = keys[after - 1], keys[after]
+        return low, NODE.unpack_from(page, HEADER.size + pointers[after - 1])[0], high
+
+    def entries(self) -> tuple[list[bytes], list[int]]:
+        """The numbers of all children, and the keys around them: child n lies between the keys n and n + 1."""
+        children = [NODE.unpack_from(self.page, HEADER.size + at)[0] for at in self._pointers]
+        return self._keys or self._parse_keys(), children
+
+    def _parse_keys(self) -> list[bytes]:
+        page, sizes = self.page, self._sizes
+        keys = [b"", *[page[at + _KEY_AT : at + _KEY_AT + sizes[at >> 1]] for at in self._pointers[1:]], END]
+        self._keys = keys
+        return keys
 
 
 class Tree:
@@ -102,19 +153,26 @@ class Tree:
         return depth, page, last_page
 
     def verify_path(
-        self, root: Root, key: bytes, bisect: Callable[[list[bytes], bytes, int], int] = bisect_right
+        self,
+        root: Root,
+        verified: dict[int, _Branch],
+        key: bytes,
+        bisect: _Bisect = bisect_right,
     ) -> list[tuple[bytes, bytes]]:
         """Verify the pages from the root to the leaf for a key; with `bisect_left`, to the leaf for the keys just below
-        it. Returns the range of keys of each page. Raises Corrupt (StoreRot) if a page breaks a rule."""
+        it. `verified` collects the branches of this root, which are then not read again. Returns the range of keys of
+        each page. Raises Corrupt (StoreRot) if a page breaks a rule."""
         (depth, number, last_page), low, high = root, b"", END
         ranges = [(low, high)]
         for _ in range(depth - 1):
-            _, keys, children = self._branch(number, last_page)
-            after = bisect(keys, key, 1)
-            low, high, number = max(low, keys[after - 1]), min(high, keys[after]), children[after - 1]
+            if (branch := verified.get(number)) is None:
+                if len(verified) >= _BRANCHES_KEPT:
+                    verified.clear()
+                branch = verified[number] = self._branch(number, last_page)
+            own_low, number, own_high = branch.child(key, bisect)
+            low, high = max(low, own_low), min(high, own_high)
             ranges.append((low, high))
-        pointers = _pointers(leaf := bytes(self._page(number, last_page)), number, LEAF)
-        first, last = _keys(leaf, [pointers[0], pointers[-1]])
+        first, last = self.verify_leaf(number, last_page)
         if first < low or last >= high:
             raise _damaged(number, "has the rows of another page")
         return ranges
@@ -127,7 +185,7 @@ class Tree:
             if depth == 1:
                 yield low, number
                 return
-            _, keys, children = self._branch(number, root[2])
+            keys, children = self._branch(number, root[2]).entries()
             for at in range(bisect_right(keys, start, 1) - 1, len(children)):
                 yield from below(max(low, keys[at]), children[at], depth - 1)
 
@@ -135,16 +193,13 @@ class Tree:
 
     def far_pages(self, root: Root, leaf: int) -> Iterator[int]:
         """Yield the pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the leaf breaks a rule."""
-        for at in _pointers(page := bytes(self._page(leaf, root[2])), leaf, LEAF):
+        self.verify_leaf(leaf, root[2])
+        page = self._page(leaf, root[2])
+        for at in memoryview(page)[HEADER.size :][: HEADER.unpack_from(page)[3]].cast("H"):
             size, flags, key_bytes = NODE.unpack_from(page, HEADER.size + at)
             if flags:
                 (first,) = FAR_VALUE.unpack_from(page, at + _KEY_AT + (key_bytes + 1 & ~1))
                 yield from range(first, min(root[2], first + (HEADER.size + size - 1) // self.page_bytes) + 1)
-
-    def _branch(self, number: int, last_page: int) -> _Branch:
-        page = self._page(number, last_page)
-        version, known = (HEADER.unpack_from(page), crc32c(page)), self._branches.get(number)
-        return known if known and known[0] == version else self._parse(bytes(page), number, version)
 
     def spaced_keys(self, root: Root, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Keys that divide a range into parts with similar numbers of pages: at least `count` keys, or one for each
@@ -155,8 +210,9 @@ class Tree:
         for _ in range(depth - 1):
             below: list[int] = []
             for number in numbers:
-                sha256(page := self._page(number, last_page))  # waits for a cold page without the GIL
-                _, keys, children = self._parse(bytes(page), number, None)
+                if number <= last_page:  # the hash waits for a cold page without the GIL
+                    sha256(self._map[number * self.page_bytes :][: self.page_bytes])
+                keys, children = self._branch(number, last_page).entries()
                 first, end = bisect_right(keys, start, 1), bisect_left(keys, stop, 1)
                 found += keys[first:end]
                 below += children[first - 1 : end]
@@ -165,19 +221,37 @@ class Tree:
             numbers = below
         return sorted(found)
 
-    def _page(self, number: int, last_page: int) -> memoryview:
-        if number > last_page or not (page := self._map[number * self.page_bytes :][: self.page_bytes]):
+    def verify_leaf(self, number: int, last_page: int) -> tuple[bytes, bytes]:
+        """Returns the first and the last key of a leaf. Raises Corrupt (StoreRot) unless its nodes fill the leaf."""
+        own, _, kind, lower, at = HEADER.unpack_from(page := self._page(number, last_page))
+        body, unpack = page[HEADER.size :], NODE.unpack_from
+        try:
+            for pointer in sorted(pointers := memoryview(body)[:lower].cast("H")):
+                if pointer != at:
+                    break
+                size, flags, key_bytes = unpack(body, at)
+                at += (key_bytes + 9 & ~1) + (FAR_VALUE.size if flags else size + 1 & ~1)  # both have an even size
+            else:
+                if lower and (own, kind, at) == (number, LEAF, len(body)):
+                    first, last = pointers[0], pointers[-1]
+                    return body[first + 8 :][: unpack(body, first)[2]], body[last + 8 :][: unpack(body, last)[2]]
+        except (struct.error, TypeError):
+            pass
+        raise _damaged(number, _WRONG_STRUCTURE)
+
+    def _page(self, number: int, last_page: int) -> bytes:
+        at = number * self.page_bytes
+        if number > last_page or not (page := self._map[at : at + self.page_bytes].tobytes()):
             raise _damaged(number, "lies beyond the end of the file")
         return page
 
-    def _parse(self, page: bytes, number: int, version: object) -> _Branch:
-        """The children of a branch, and the keys around them. LMDB ignores the key of the first node."""
-        pointers = _pointers(page, number, BRANCH)
-        children = array("I", [NODE.unpack_from(page, HEADER.size + at)[0] for at in pointers])
-        if len(self._branches) >= _BRANCHES_KEPT:
-            self._branches.clear()
-        parsed = self._branches[number] = version, [b"", *_keys(page, pointers[1:]), END], children
-        return parsed
+    def _branch(self, number: int, last_page: int) -> _Branch:
+        page, branch = self._page(number, last_page), self._branches.get(number)
+        if branch is None or branch.page != page:
+            if len(self._branches) >= _BRANCHES_KEPT:
+                self._branches.clear()
+            branch = self._branches[number] = _Branch(page, number)
+        return branch
 
 
 class Gaps:
@@ -188,71 +262,65 @@ class Gaps:
         self._tree = tree
         self._leaf = 0  # whose pointers were verified last
         self._lows, self._highs = [b""], [b""]  # the ranges whose paths are verified
+        self._branches: dict[int, _Branch] = {}
 
     def continue_at(self, root: Root) -> None:
         """Go on with the tree of a later commit, and rely on the paths that are verified so far."""
-        self._root, self._leaf = root, 0
+        self._root, self._leaf, self._branches = root, 0, {}
 
-    def verify_before(self, found: memoryview, start: bytes, end: bytes) -> None:
-        """As `verify`, for a gap that reaches up to the key that a cursor has `found`."""
+    def inner_leaf(self, found: memoryview) -> int:
+        """Verify the gap before the key that a cursor has `found`, if that gap lies inside one leaf of this tree, and
+        return the number of the leaf. Otherwise return 0: the gap then needs `verify`."""
         tree = self._tree
         _find_buffer(found, address := ctypes.c_void_p(), _LENGTH)
-        number, at = divmod((address.value or 0) - tree.address, tree.page_bytes)
-        words, page = tree.words, number * tree.page_bytes // 2
-        # A page that a write transaction has changed lies outside the map.
-        if not 0 < number <= self._root[2] or words[page + _POINTERS] + _KEY_AT == at:
-            self.verify(start, end)
-        elif number != self._leaf:
-            pointers = words[page + _POINTERS : page + _POINTERS + words[page + _LOWER] // 2].tolist()
-            if len({*pointers}) < len(pointers) or min(pointers, default=-1) != words[page + _UPPER]:
-                raise _damaged(number, "has a wrong header or a wrong pointer")
+        at = (address.value or 0) - tree.address
+        number = at // tree.page_bytes
+        if not 0 < number <= self._root[2]:  # a page that a write transaction has changed lies outside the map
+            return 0
+        words, page = tree.words, number * tree.page_bytes >> 1
+        if words[first := page + _POINTERS] + _KEY_AT == at % tree.page_bytes:
+            return 0
+        if number != self._leaf:
+            pointers = {*words[first : first + (count := words[page + _LOWER] >> 1)]}
+            if not 0 < count == len(pointers) or min(pointers) != words[page + _UPPER]:
+                raise _damaged(number, _WRONG_STRUCTURE)
             self._leaf = number
+        return number
 
-    def verify(self, start: bytes, end: bytes) -> None:
-        """Verify all pages that lead to the keys from `start` to `end`."""
+    def verify(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+        """Verify all pages that lead to the keys from `start` to `end`. Returns a range [low, high) around these keys
+        whose pages are verified."""
+        lowest = start
         while True:
             at = bisect_right(self._lows, start)
-            if (high := self._highs[at - 1]) <= start:
-                low, high = self._tree.verify_path(self._root, start)[-1]
-                self._lows.insert(at, max(low, self._lows[at - 1]))
-                self._highs.insert(at, high)
+            low, high = self._lows[at - 1], self._highs[at - 1]
+            if high <= start:
+                own_low, high = self._tree.verify_path(self._root, self._branches, start)[-1]
+                if own_low <= self._highs[at - 1]:  # one range for both, so that a long gap is passed in one step
+                    self._highs[at - 1] = high
+                else:
+                    self._lows.insert(at, low := own_low)
+                    self._highs.insert(at, high)
+            lowest = min(lowest, low)
             if high > end or high == END:
-                return
+                return lowest, high
             start = high
 
     def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """See `Tree.spaced_keys`."""
         return self._tree.spaced_keys(self._root, start, stop, count)
 
-    def verify_siblings(self, key: bytes) -> None:
-        """Verify the pages that lead to a key, and the pages on both sides of them."""
-        ranges = self._tree.verify_path(self._root, key)
+    def verify_leaf(self, number: int) -> None:
+        """Verify all nodes of a leaf that `inner_leaf` has returned."""
+        self._tree.verify_leaf(number, self._root[2])
+
+    def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
+        """Verify the pages that lead to a key, and the pages on both sides of its leaf, or of all these pages."""
+        ranges = self._tree.verify_path(self._root, self._branches, key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
-            self._tree.verify_path(self._root, low, bisect_left)
+            self._tree.verify_path(self._root, self._branches, low, bisect_left)
         for high in {high for _, high in ranges} - {END}:
-            self._tree.verify_path(self._root, high)
-
-
-def _pointers(page: bytes, number: int, kind: int) -> list[int]:
-    """Where the nodes of a page start, in the order of their keys. Raises Corrupt (StoreRot) unless they fill it."""
-    own, _, found, lower, at = HEADER.unpack_from(page)
-    body, unpack = memoryview(page)[HEADER.size :], NODE.unpack_from
-    with suppress(struct.error, TypeError):
-        for pointer in sorted(pointers := body[:lower].cast("H").tolist()):
-            if pointer != at:
-                break
-            size, flags, key_bytes = unpack(body, at)
-            value_bytes = 0 if kind == BRANCH else FAR_VALUE.size if flags else size
-            at += 8 + (key_bytes + 1 & ~1) + (value_bytes + 1 & ~1)  # both are padded to an even size
-        else:
-            if lower and (own, found, at) == (number, kind, len(body)):
-                return pointers
-    raise _damaged(number, "has a wrong header or a wrong pointer")
-
-
-def _keys(page: bytes, pointers: list[int]) -> list[bytes]:
-    sizes = memoryview(page)[_KEY_AT - 2 :].cast("H")
-    return [page[at + _KEY_AT : at + _KEY_AT + sizes[at // 2]] for at in pointers]
+            self._tree.verify_path(self._root, self._branches, high)
 
 
 def _damaged(number: int, fault: str) -> Corrupt:

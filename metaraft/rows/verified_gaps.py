@@ -18,9 +18,10 @@ import lmdb
 from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
-from metaraft.rows.checksums import RESIDUE, unseal
+from metaraft.rows.checksums import RESIDUE, rotten, unseal
 from metaraft.rows.lmdb import LmdbRows
-from metaraft.rows.tree import Gaps
+from metaraft.rows.schema import successor
+from metaraft.rows.tree import END, Gaps
 
 SHORT_BYTES_MAX = 2048
 """A value of at most this size lies within one page, which LMDB has touched without the GIL."""
@@ -46,8 +47,7 @@ class GapVerifyingReader:
         self._gaps = gaps
         self.get_unverified = txn.get
         self._cursor = txn.cursor()
-        self.at = b""
-        """The key of the verified row that the cursor is at, if any. A write must clear it."""
+        self._at = b""  # the key of the verified row that the cursor is at, if any
 
     def get(self, key: bytes) -> bytes | None:
         if time.monotonic() > self.check_at:
@@ -61,22 +61,23 @@ class GapVerifyingReader:
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
-        cursor, at, self.at = self._cursor, self.at, b""
+        cursor, at, self._at = self._cursor, self._at, b""
         is_next = b"" < at < start and cursor.next() and bytes(cursor.key()) >= start  # as in most steps of a listing
-        if not (is_next or self.seek(cursor, start)):
+        if not (is_next or self._seek(cursor, start)):
             self._gaps.verify(start, stop)
             return None
         found, stored = cursor.item()
         value = unseal(key := bytes(found), self.copy(stored))
         if key < start:
             raise _out_of_order(key)
-        self._gaps.verify_before(found, start, min(key, stop))
-        self.at = key
+        if not self._gaps.inner_leaf(found):
+            self._gaps.verify(start, min(key, stop))
+        self._at = key
         return None if key >= stop else (key, value)
 
     def only(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         """As `first`, for a range that has one row at most. A row that is found then needs no verified gap."""
-        self.at = b""
+        self._at = b""
         if (cursor := self._cursor).set_range(start):
             found, stored = cursor.item()
             if start <= (key := bytes(found)) < stop:
@@ -84,13 +85,14 @@ class GapVerifyingReader:
         return self.first(start, stop)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for found, stored in cursor if self.seek(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek(cursor := self._txn.cursor(), start) else ():
             if time.monotonic() > self.check_at:
                 self.check_at = self._check()
             value = unseal(key := bytes(found), self.copy(stored))
             if key < start:
                 raise _out_of_order(key)
-            self._gaps.verify_before(found, start, min(key, stop))
+            if not self._gaps.inner_leaf(found):
+                self._gaps.verify(start, min(key, stop))
             if key >= stop:
                 return
             start = key
@@ -100,7 +102,7 @@ class GapVerifyingReader:
     def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """As `scan` in less than half the time, but a damaged page may hide rows."""
         copy, monotonic = self.copy, time.monotonic
-        for found, stored in cursor if self.seek(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek(cursor := self._txn.cursor(), start) else ():
             if monotonic() > self.check_at:
                 self.check_at = self._check()
             key, value = bytes(found), bytes(stored) if len(stored) <= SHORT_BYTES_MAX else copy(stored)
@@ -117,7 +119,7 @@ class GapVerifyingReader:
         """See `Tree.spaced_keys`."""
         return self._gaps.spaced_keys(start, stop, count)
 
-    def seek(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
+    def _seek(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
         """As `set_range`, and verify the row before that place."""
         is_found = cursor.set_range(start)
         if not (cursor.prev() if is_found else cursor.last()):
@@ -129,39 +131,126 @@ class GapVerifyingReader:
         return is_found and cursor.next()
 
 
+class _Search:
+    """The latest search for a key of one kind: its cursor, and the verified gap that the search has found.
+
+    No row of this kind lies between `low` and `high`. `limit` is the least key of the next kind.
+    """
+
+    __slots__ = ("cursor", "high", "limit", "low")
+
+    def __init__(self, cursor: "lmdb.Cursor[memoryview]", kind: bytes) -> None:
+        self.cursor = cursor
+        self.low = self.high = b""
+        self.limit = kind.rstrip(b"\xff") and successor(kind)
+
+
+class _Searches(dict[bytes, _Search]):
+    """The latest search by the first byte of its key."""
+
+    def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
+        self._txn = txn
+
+    def __missing__(self, kind: bytes) -> _Search:
+        search = self[kind] = _Search(self._txn.cursor(), kind)
+        return search
+
+
 class GapVerifyingRows(LmdbRows):
     """`Rows` in one write transaction. `gaps` verifies the tree of the last commit, because LMDB does not overwrite
-    the pages of that tree during this transaction."""
+    the pages of that tree during this transaction.
+
+    The latest gap of each kind of row is remembered. So the insert of a row that was just missed needs no second
+    search, and neither do ascending inserts, or lookups of a kind that has no rows.
+    """
 
     def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: Gaps) -> None:
         super().__init__(txn, set_hash)
-        self._reader = reader = GapVerifyingReader(txn, gaps)
-        self.get, self.first, self.scan = reader.get, reader.first, reader.scan
+        self._buffers = txn
         self._gaps = gaps
+        self._searches = _Searches(txn)
+        self._leaves: dict[_Search, int] = {}  # the leaf that contains the whole gap of a search, or 0
         self._pages = txn.stat()
 
+    def get(self, key: bytes) -> bytes | None:
+        search = self._searches[key[:1]]
+        if search.low < key < search.high:
+            return None
+        row = self._find(search, key, key + b"\0")
+        return None if row is None else row[1]
+
+    def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        search = self._searches[start[:1]]
+        return None if search.low < start and stop <= search.high else self._find(search, start, stop)
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return GapVerifyingReader(self._buffers, self._gaps).scan(start, stop)
+
+    def _find(self, search: _Search, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+        """As `first`. It leaves the gap around `start` in `search`."""
+        cursor, search.high = search.cursor, b""
+        low, high, row, found = b"", END, None, None
+        if cursor.set_range(start):
+            found, stored = cursor.item()
+            if crc32c((high := found.tobytes()) + stored) != RESIDUE:
+                raise rotten(high)
+            if high < stop:
+                if high < start:
+                    raise _out_of_order(high)
+                row = high, stored[:-4].tobytes()
+                if high == start:
+                    return row
+        if cursor.last() if found is None else cursor.prev():
+            before, stored = cursor.item()
+            if crc32c((low := before.tobytes()) + stored) != RESIDUE:
+                raise rotten(low)
+            if low >= start:
+                raise _out_of_order(low)
+        if not (leaf := 0 if found is None else self._gaps.inner_leaf(found)):
+            lowest, highest = self._gaps.verify(start, min(high, stop))
+            low, high = max(low, lowest), min(high, highest)
+        search.low, search.high = low, high if high < search.limit else search.limit
+        self._leaves[search] = leaf
+        return row
+
     def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:
-        # A write searches from the root, and so does only a new cursor.
-        if is_new and self._reader.seek(cursor := self._txn.cursor(), key) and bytes(cursor.key()) < key:
+        search, leaf = self._searches[key[:1]], 0
+        if not is_new:
+            self._txn.put(key, stored)
+            if search.low < key < search.high:  # only `note` writes a row without knowing whether it is new
+                search.low = key
+        elif search.low < key < search.high or self._find(search, key, key + b"\0") is None:
+            if not search.cursor.put(key, stored, False, False):  # from the root, a damaged key could lead elsewhere
+                raise _out_of_order(key)
+            search.low, leaf = key, self._leaves.get(search, 0)
+        elif self._get(key) is None:
             raise _out_of_order(key)
-        is_stored = self._txn.put(key, stored, overwrite=not is_new)
-        self._verify_rebuilt(key)
-        return is_stored
+        else:
+            return False
+        before, pages = self._pages, self._txn.stat()
+        if pages["leaf_pages"] != before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
+            self._verify_rebuilt(key, pages, leaf)
+        return True
 
     def _pop(self, key: bytes) -> bytes | None:
-        if (stored := super()._pop(key)) is None:  # damage, or else a defect that the caller reports
-            GapVerifyingReader(self._txn, self._gaps).get(key)
-        self._verify_rebuilt(key)
+        if (stored := self._txn.pop(key)) is None:  # damage, or else a defect that the caller reports
+            GapVerifyingReader(self._buffers, self._gaps).get(key)
+        self._leaves.clear()  # a row may have moved to another leaf
+        before, pages = self._pages, self._txn.stat()
+        if pages["leaf_pages"] != before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
+            self._verify_rebuilt(key, pages, 0)
         return stored
 
-    def _verify_rebuilt(self, key: bytes) -> None:
-        self._reader.at = b""
-        before, pages = self._pages, self._txn.stat()
-        if pages["leaf_pages"] < before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
-            self._gaps.verify_siblings(key)
-        elif pages["leaf_pages"] > before["leaf_pages"]:
+    def _verify_rebuilt(self, key: bytes, pages: "lmdb._StatDict", leaf: int) -> None:
+        """Verify the pages that a write has split or merged. `leaf` is the number of the key's leaf, or 0."""
+        before, self._pages = self._pages, pages
+        has_other_branches = pages["branch_pages"] != before["branch_pages"]
+        if has_other_branches or pages["leaf_pages"] < before["leaf_pages"]:
+            self._gaps.verify_siblings(key, of_branches=has_other_branches)
+        elif leaf:
+            self._gaps.verify_leaf(leaf)
+        else:
             self._gaps.verify(key, key)
-        self._pages = pages
 
 
 def _out_of_order(key: bytes) -> Corrupt:

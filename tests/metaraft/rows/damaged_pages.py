@@ -11,6 +11,7 @@ import resource
 import sys
 from collections import Counter, defaultdict
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -82,9 +83,18 @@ def outcome(folder, rows, keys):
         with txn:
             return ask(GapVerifyingReader(txn, gaps)) == expected
 
-    def replace():
+    def write(ask):
         txn = tree.env.begin(write=True, buffers=True)
-        writer = GapVerifyingRows(txn, 0, Gaps(tree, tree.root(txn.id() - 1)))
+        try:
+            return ask(GapVerifyingRows(txn, 0, Gaps(tree, tree.root(txn.id() - 1))))
+        finally:
+            txn.abort()
+
+    def look_up(writer):
+        """The gap before each row is remembered, and must not contain the row."""
+        return all((writer.get(key[:-1]), writer.get(key)) == (None, rows[key]) for key in some)
+
+    def replace(writer):
         for key in keys:
             writer.insert(key + b"+", bytes(300))
             writer.delete(key)
@@ -94,7 +104,8 @@ def outcome(folder, rows, keys):
     asks += [(lambda reader, key=key: reader.get(key), rows[key]) for key in some]
     asks += [(lambda reader, key=key: reader.first(key[:-1], END), (key, rows[key])) for key in some]
     asks += [(lambda reader, key=key: reader.only(key[:-1], key + b"\0"), (key, rows[key])) for key in some]
-    for attempt in [*(lambda ask=ask: read(*ask) for ask in asks), *[replace] * (len(keys) < 10 * KEYS_MAX)]:
+    writes = [look_up, *[replace] * (len(keys) < 10 * KEYS_MAX)]
+    for attempt in [*(partial(read, *ask) for ask in asks), *(partial(write, ask) for ask in writes)]:
         try:
             if not attempt():
                 return 2

@@ -5,12 +5,14 @@ import subprocess
 import sys
 from collections import Counter
 from contextlib import closing, contextmanager, suppress
+from random import Random
 
 import pytest
 
 from cluster.errors import Corrupt
 from cluster.limits import MIB
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
+from metaraft.rows.memory import MemoryRows
 from metaraft.rows.tree import Gaps, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 
@@ -48,6 +50,54 @@ def test_each_read_is_right_or_fails_whichever_key_is_damaged(file):
                         assert [*reader.scan(key[:-1], b"l")] == ROWS[number:]
                         answered += 1
     assert answered > 1000
+
+
+def test_a_writer_misses_no_row_whichever_key_is_damaged(file):
+    good, answered = file.read_bytes(), 0
+    for at in (at for at in range(len(good)) if good.startswith(b"key-", at)):
+        for letter in (b"a", b"z"):
+            file.write_bytes(good[:at] + letter + good[at + 1 :])
+            with opened(file.parent) as tree, aborted_writer(tree) as writer:
+                for key, value in ROWS:
+                    with suppress(Corrupt):
+                        assert writer.get(key[:-1]) is None  # its gap ends at the row
+                    with suppress(Corrupt):
+                        assert writer.get(key) == value
+                    with suppress(Corrupt):
+                        assert writer.first(key[:-1], b"l") == (key, value)
+                        answered += 1
+    assert answered > 1000
+
+
+@contextmanager
+def aborted_writer(tree):
+    """Rows in a write transaction that is aborted at the end."""
+    txn = tree.env.begin(write=True, buffers=True)
+    try:
+        yield GapVerifyingRows(txn, 0, Gaps(tree, tree.root(txn.id() - 1)))
+    finally:
+        txn.abort()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_writer_that_remembers_gaps_agrees_with_rows_in_memory(file, seed):
+    random, model = Random(seed), MemoryRows()
+    keys = [bytes([kind, number]) + tail for kind in (1, 2, 3) for number in range(25) for tail in (b"", b"\0")]
+    with opened(file.parent) as tree:
+        for _ in range(15):
+            with tree.env.begin(write=True, buffers=True) as txn:
+                writer = GapVerifyingRows(txn, model.set_hash, Gaps(tree, tree.root(txn.id() - 1)))
+                for key in random.choices(keys, k=200):
+                    stop = random.choice([key + b"\0", bytes([key[0] + 1]), random.choice(keys)])
+                    if random.random() < 0.5:
+                        assert writer.first(key, stop) == model.first(key, stop)
+                    if random.random() < 0.5:
+                        assert writer.get(key) == model.get(key)
+                    write = random.choice(["put", "insert" if model.get(key) is None else "delete"])
+                    values = () if write == "delete" else (random.randbytes(random.choice([0, 400, 3000])),)
+                    for rows in (writer, model) if random.random() < 0.7 else ():
+                        getattr(rows, write)(key, *values)
+                assert ([*writer.scan(b"\1", b"\4")], writer.set_hash) == (model.items(), model.set_hash)
 
 
 @pytest.mark.parametrize(
