@@ -176,6 +176,7 @@ async def test_a_command_that_fails_after_its_prefetch_does_not_end_the_member(m
     async with running_cluster(members=3) as cluster:
         assert (await cluster.put("/objects/k", b"first")).status == 201
         monkeypatch.setattr(ColdPages, "has_faults", True)
+        monkeypatch.setattr("metaraft.server.member.needs_rehearsal", lambda _: True)
         monkeypatch.setattr(Member, "_accept", failing_once(Member._accept))
         with logged("handler_failed"):
             await until(lambda: cluster.put("/objects/k", b"second"), lambda response: response.status < 300)

@@ -83,7 +83,7 @@ from metaraft.storage.database import Store
 from metaraft.storage.divergence import DivergenceDetector, StateDiverged
 from metaraft.storage.filesystem import unsafe_when_full
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
-from metaraft.storage.prefetch import PREFETCHING_MAX, prefetch_command
+from metaraft.storage.prefetch import PREFETCHING_MAX, needs_rehearsal, prefetch_command
 from metaraft.storage.quarantine import quarantine, quarantine_if_corrupt
 from metaraft.storage.scrub import scrub_forever
 from trilith import __version__
@@ -118,6 +118,7 @@ class _Admission(msgspec.Struct, frozen=True):
     peer: Peer
     state_time_ms: int
     level_max: int | None
+    is_cold: bool
 
 
 class Member:
@@ -548,15 +549,17 @@ class Member:
     # ---- requests of clients
 
     def _commit(self, request: Request, reply: Reply) -> None:
-        if self._admission is not None and self._admission.peer is request.peer:
-            self._propose(request, reply, self._admission)
-            return
-        self._callers.refuse_chunk_daemons(request)
-        if self.store.pages.has_faults and self.ready_loop.leads and self._prefetching < PREFETCHING_MAX:
+        admission = self._admission if self._admission and self._admission.peer is request.peer else None
+        if admission is None:
+            self._callers.refuse_chunk_daemons(request)
+        is_cold = self.store.pages.has_faults if admission is None else admission.is_cold
+        if is_cold and needs_rehearsal(request.body) and self.ready_loop.leads and self._prefetching < PREFETCHING_MAX:
             self._prefetching += 1
             self._nursery.start_soon(self._prefetch_and_accept, request, reply)
-        else:
+        elif admission is None:
             self._accept(request, reply)
+        else:
+            self._propose(request, reply, admission)
 
     async def _prefetch_and_accept(self, request: Request, reply: Reply) -> None:
         with failing_disk():
@@ -585,7 +588,8 @@ class Member:
         else:
             now = trio.current_time()
             level_max = self._reports.level_max if self._callers.operates(request.peer) else None
-            self._admission = _Admission(request.peer, ready_loop.clock.extrapolate(now), level_max)
+            is_cold = self.store.pages.has_faults
+            self._admission = _Admission(request.peer, ready_loop.clock.extrapolate(now), level_max, is_cold)
             self._propose(request, self._slowdown.timed(reply, now), self._admission)
 
     def _propose(self, request: Request, reply: proposals.Reply, admission: _Admission) -> None:

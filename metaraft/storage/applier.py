@@ -2,7 +2,7 @@
 
 * Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
   a thread if it is long or may be heavy, if the disk is slow, or if the database is cold
-  (`metaraft.rows.cold_pages`).
+  (`metaraft.rows.cold_pages`). The thread first fetches the cold pages of its slice (`metaraft.storage.prefetch`).
 * A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
   open for the slices that follow, for a moment (`OPEN_S`). A query ends it at once. On the event loop `commit_to`
   executes these slices itself, because a change of tasks costs more than a command.
@@ -43,7 +43,7 @@ from metaraft.rows.cold_pages import ColdPages, Readers
 from metaraft.state.machine import UnknownMeaning, decode_batch
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
-from metaraft.storage.prefetch import prefetch_entries
+from metaraft.storage.prefetch import prefetch_batches
 
 SLICE_BYTES_MAX = 1024 * 1024
 """Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work (chosen)."""
@@ -137,6 +137,12 @@ class _Work(Enum):
     LIGHT = auto()
     OBJECT_WRITES = auto()
     """Light, and only queries see the effect: unlike a new level or member, it need not be committed at once."""
+    MANY_OBJECT_WRITES = auto()
+    """The same, but too many for the event loop."""
+
+
+_IN_THREAD = frozenset({_Work.HEAVY, _Work.MANY_OBJECT_WRITES})
+_STAYING_OPEN = frozenset({_Work.OBJECT_WRITES, _Work.MANY_OBJECT_WRITES})
 
 
 @dataclass(slots=True)
@@ -148,6 +154,18 @@ class _Transaction:
     slices: int = 1
     failure: Exception | None = None
     """The error of a slice that another task has executed."""
+
+
+def _decoded(entries: Sequence[Entry]) -> list[Entry]:
+    """The entries with their batches, up to the first batch that cannot be decoded."""
+    decoded = [*entries]
+    for at, entry in enumerate(entries):
+        if type(entry) is not DecodedEntry and is_batch(entry.data):
+            try:
+                decoded[at] = DecodedEntry(entry.index, entry.term, entry.data, decode_batch(entry.data))
+            except UnknownMeaning:
+                break  # the database raises this error too, and then applies nothing more
+    return decoded
 
 
 def _work_of(entries: Sequence[Entry], size: int) -> _Work:
@@ -164,7 +182,9 @@ def _work_of(entries: Sequence[Entry], size: int) -> _Work:
                 if command.heavy:
                     return _Work.HEAVY
                 work = _Work.LIGHT
-    return work if size <= INLINE_BYTES_MAX else _Work.HEAVY
+    if size <= INLINE_BYTES_MAX:
+        return work
+    return _Work.MANY_OBJECT_WRITES if work is _Work.OBJECT_WRITES else _Work.HEAVY
 
 
 class Applier:
@@ -324,10 +344,8 @@ class Applier:
     async def _apply_slice(self) -> None:
         entries, size, work = self._slice_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
-        stays_open = work is _Work.OBJECT_WRITES and self._may_stay_open()
-        if self._pages.has_faults and self._readers is not None and not self._is_awaited(transaction.last):
-            await prefetch_entries(self._readers, entries)
-        if work is _Work.HEAVY or self._pages.is_cold or not (self.latency.quick and self._may_block()):
+        stays_open = work in _STAYING_OPEN and self._may_stay_open()
+        if work in _IN_THREAD or self._pages.is_cold or not (self.latency.quick and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
             report = partial(on_loop, self._executed)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
@@ -374,37 +392,40 @@ class Applier:
         size = sum([len(entry.data) for entry in entries])
         is_long = size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX
         for at, entry in enumerate(entries):
-            batch = self._proposed(entry.index, entry.term)
-            if batch is None and not is_long and is_batch(entry.data):
-                try:
-                    batch = decode_batch(entry.data)
-                except UnknownMeaning:
-                    break  # the database raises this error too, and then applies nothing more
-            if batch is not None:
+            if (batch := self._proposed(entry.index, entry.term)) is not None:
                 entries[at] = DecodedEntry(entry.index, entry.term, entry.data, batch)
-        return entries, size, _Work.HEAVY if is_long else _work_of(entries, size)
+        if is_long:
+            return entries, size, _Work.HEAVY
+        entries = _decoded(entries)
+        return entries, size, _work_of(entries, size)
 
     def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """The first cold pages can block the event loop. The watch then tells the others that this member is alive."""
         execute = partial(self._pages.measured, self._database.execute, entries)
-        results: list[list[bytes]] = self._watched(execute) if trio.lowlevel.in_trio_run() else execute()
+        results: list[list[bytes]] = self._watched(execute)
         return results
+
+    def _execute_in_thread(self, entries: Sequence[Entry]) -> list[list[bytes]]:
+        if self._pages.has_faults and self._readers is not None:
+            entries = _decoded(entries)
+            prefetch_batches(self._readers, [entry.batch for entry in entries if isinstance(entry, DecodedEntry)])
+        return self._pages.measured(self._database.execute, entries)
 
     def _may_stay_open(self) -> bool:
         if self._is_read or self._read_to > self.applied or self._hurry_to <= self.applied:
             return False
         return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
-    def _execute_following(self, transaction: _Transaction, report: _Report) -> bool:
+    def _execute_following(self, transaction: _Transaction, report: _Report, *, is_in_thread: bool = False) -> bool:
         """Add the writes that are committed by now to the open transaction. Returns whether it may stay open."""
         commit = self.commit
         while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
             if transaction.last >= commit:
                 return True
             entries, size, work = self._slice_after(transaction.last)
-            if work is not _Work.OBJECT_WRITES:
+            if work not in _STAYING_OPEN or (work in _IN_THREAD and not is_in_thread):
                 break
-            report(entries, self._execute(entries))
+            report(entries, self._execute_in_thread(entries) if is_in_thread else self._execute(entries))
             transaction.last = entries[-1].index
             transaction.size += size
             transaction.slices += 1
@@ -413,11 +434,11 @@ class Applier:
     def _apply_in_thread(
         self, entries: Sequence[Entry], transaction: _Transaction, report: _Report, *, stays_open: bool
     ) -> None:
-        report(entries, self._execute(entries))
+        report(entries, self._execute_in_thread(entries))
         until = time.monotonic() + self._open_s
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()
-            if stays_open := self._execute_following(transaction, report):
+            if stays_open := self._execute_following(transaction, report, is_in_thread=True):
                 self._wake_thread.wait(until - time.monotonic())
         self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
 

@@ -1,69 +1,264 @@
 """Brings the pages that commands will need into the page cache, in parallel threads. It changes no row.
 
-Commands are applied one after the other, so a cold page would delay all later commands. The leader therefore prefetches
-before it proposes a command, and a follower before it applies a slice of entries.
+Commands are applied one after the other, so they would also wait for their cold pages one after the other.
+
+* The keys of the frequent commands are computed (`_KEYS`). Each member fetches them once for a slice of entries, just
+  before it executes the slice. It probes a sample first, and starts threads only if that meets a cold page.
+* Any other command is rehearsed, which doubles its work. The leader does that before it proposes the command, so that
+  later commands pass it. A follower does it together with the rest of the slice.
 """
 
-from collections.abc import Iterable, Sequence
+import threading
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
+from itertools import islice
+from operator import length_hint
+from typing import Any
 
+import lmdb
 import msgspec
 import trio
 
-from metaraft.protocol.commands.objects import PutObject
-from metaraft.protocol.envelope import Batch, Envelope
-from metaraft.protocol.model import Parts
-from metaraft.raft.log import Entry
-from metaraft.raft.membership import is_batch
+from cluster.errors import UNDECODABLE
+from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropGarbage, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.lifecycle import Expire
+from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, PutObject
+from metaraft.protocol.commands.uploads import PutPart
+from metaraft.protocol.envelope import DecodedBatch, Envelope
+from metaraft.protocol.model import Coded, Part, Parts, Scheme
+from metaraft.rows import cold_pages
 from metaraft.rows.cold_pages import Readers
+from metaraft.rows.lookups import decode_name, decode_trash, find_part, rows_below
 from metaraft.rows.overlay import Overlay
-from metaraft.rows.schema import Reader, chunk_key, scheme_bytes, stripe_key, versions_key
+from metaraft.rows.schema import (
+    Kind,
+    Reader,
+    Trash,
+    chunk_key,
+    name_key,
+    part_key,
+    part_number,
+    parts_key,
+    scheme_bytes,
+    space_key,
+    stripe_key,
+    upload_key,
+    versions_key,
+    zero_key,
+)
+from metaraft.rows.thread_reader import ThreadReader
+from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.machine import rehearse
 
 PREFETCH_S_MAX = 1.0
-"""A command is proposed after this time in any case (chosen: half of a client's attempt)."""
+"""A rehearsed command is proposed after this time in any case (chosen: half of a client's attempt)."""
 
 PREFETCHING_MAX = 48
-"""Commands that the leader prefetches for at a time. It proposes further commands at once (chosen)."""
+"""Commands that the leader rehearses at a time. It proposes further commands at once (chosen)."""
 
-_THREADS = 16  # for one slice; the other threads stay free for queries
+THREADS_MAX = 16
+"""Reads for one slice that wait for the drive at the same time (chosen)."""
 
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+PROBES = 24
+"""If about so many keys from all parts of a slice are cached, the few cold pages among the other keys cost less than
+the lookups of all keys (chosen)."""
+
+type _Cursor = lmdb.Cursor[memoryview]
+
+type _Job = bytes | Envelope
+"""A key to look up, or a command to rehearse."""
+
+
+class _Tagged(msgspec.Struct):
+    type: str
+
+
+class _EnvelopeStart(msgspec.Struct, array_like=True):
+    version: int
+    space: int
+    key: bytes
+    not_after_ms: int
+    command: _Tagged
+
+
+_decode_start = msgspec.msgpack.Decoder(_EnvelopeStart).decode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
+def needs_rehearsal(envelope: bytes) -> bool:
+    """Whether the leader should call `prefetch_command` for an encoded envelope, which may be invalid."""
+    try:
+        return _decode_start(envelope).command.type not in _TAGS
+    except UNDECODABLE:
+        return False
+
+
 async def prefetch_command(readers: Readers, envelope: bytes) -> None:
-    """Prefetch for an encoded envelope, which may be invalid. Raises lmdb.Error."""
+    """Rehearse an encoded envelope, which may be invalid. Raises lmdb.Error."""
+
+    def prefetch(rows: Reader) -> None:
+        with suppress(*UNDECODABLE):
+            _rehearse(rows, _decode_envelope(envelope))
+
     with trio.move_on_after(PREFETCH_S_MAX):
-        await readers.read_in_thread(_prefetch, [envelope])
+        await readers.read_in_thread(prefetch)
 
 
-async def prefetch_entries(readers: Readers, entries: Sequence[Entry]) -> None:
-    """Prefetch for all commands of these entries. Errors are left to the state machine, which meets them too."""
+def prefetch_batches(readers: Readers, batches: Iterable[DecodedBatch]) -> None:
+    """Prefetch for the batches of a slice. Blocking. Errors are left to the state machine, which meets them too."""
+    waiting: Iterator[_Job] = iter(())
+
+    def probe(rows: Reader, cursor: _Cursor) -> None:
+        nonlocal waiting
+        if len(jobs := _jobs_of(rows, batches)) < 2:  # the state machine does a single job just as fast
+            return
+        stride = len(jobs) // PROBES | 1  # odd, because the keys of versions and of chunks alternate
+        probes, faults = jobs[::stride], cold_pages.major_faults()
+        for done, job in enumerate(probes, 1):
+            _fetch(rows, cursor, (job,))
+            if cold_pages.major_faults() > faults:
+                del jobs[: done * stride : stride]
+                waiting = iter(jobs)
+                return
+
+    def start_thread() -> threading.Lock:
+        (running := threading.Lock()).acquire()
+        fetch = partial(_read, readers, partial(_fetch, jobs=waiting))
+        trio.lowlevel.start_thread_soon(fetch, lambda _: running.release())
+        return running
+
+    _read(readers, probe)
+    for running in [start_thread() for _ in range(min(length_hint(waiting), THREADS_MAX))]:
+        running.acquire()
+
+
+def _read(readers: Readers, read: Callable[[Reader, _Cursor], None]) -> None:
     with suppress(Exception):
-        envelopes = [raw for entry in entries if is_batch(entry.data) for raw in _decode_batch(entry.data).envelopes]
-        shared = iter(envelopes)
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(len(envelopes) - 1, _THREADS)):
-                nursery.start_soon(readers.read_in_thread, _prefetch, shared)
+        txn, gaps = readers.tree.begin()
+        with txn:
+            readers.pages.measured(read, ThreadReader(txn, gaps), txn.cursor())
 
 
-def _prefetch(rows: Reader, envelopes: Iterable[bytes | msgspec.Raw]) -> None:
-    for encoded in envelopes:
-        with suppress(Exception):  # nothing has checked the command, and these rows may be older than it assumes
-            for key in _written_keys(rows, _decode_envelope(encoded)):
-                rows.first(key, key)
+def _fetch(rows: Reader, cursor: _Cursor, jobs: Iterable[_Job]) -> None:
+    for job in jobs:
+        if isinstance(job, Envelope):
+            _rehearse(rows, job)
+        elif cursor.set_range(job):
+            cursor.prev()  # the state machine verifies the rows on both sides of a key
 
 
-def _written_keys(rows: Reader, envelope: Envelope) -> Iterable[bytes]:
-    command, space = envelope.command, envelope.space
-    if type(command) is not PutObject:  # for this most frequent command, a rehearsal would double the member's work
-        rehearse(overlay := Overlay(rows, {}), space, command)
-        return overlay.written
-    keys = [versions_key(space, command.bucket_id, command.key.encode())]
-    if isinstance(command.body, Parts):
-        scheme = scheme_bytes(command.body.parts[0].scheme)
-        for chunk in command.chunks:
-            keys.append((stripe_key if chunk.fragments else chunk_key)(space, scheme, chunk.chunk_id))
-            keys += [chunk_key(space, scheme, fragment.fragment_id) for fragment in chunk.fragments]
+def _rehearse(rows: Reader, envelope: Envelope) -> None:
+    with suppress(Exception):  # nothing has checked the command, and these rows may be older than it assumes
+        rehearse(overlay := Overlay(rows, {}), envelope.space, envelope.command)
+        for key in overlay.written:
+            rows.first(key, key)
+
+
+def _jobs_of(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_Job]:
+    jobs: list[_Job] = []
+    planning = _Planning(rows)
+    for batch in batches:
+        for envelope in batch.envelopes:
+            if (keys_of := _KEYS.get(type(envelope.command))) is not None:
+                try:  # noqa: SIM105 - `suppress` would cost as much as the keys
+                    jobs += keys_of(planning, envelope.space, envelope.command)
+                except Exception:  # noqa: BLE001, S110 - the state machine will refuse this command
+                    pass
+            elif not batch.has_checked_versions:  # otherwise this member has rehearsed it before its proposal
+                jobs.append(envelope)
+    return jobs
+
+
+# ---- the keys of the frequent commands
+
+
+class _Planning(dict[str, int]):
+    """The rows from before a slice, and the id of each bucket by its name. A missing bucket has the id 0."""
+
+    def __init__(self, rows: Reader) -> None:
+        self.rows = rows
+
+    def __missing__(self, name: str) -> int:
+        row = self.rows.get(name_key(name))
+        bucket_id = self[name] = 0 if row is None else decode_name(row).bucket_id
+        return bucket_id
+
+
+def _chunk_keys(space: int, scheme: Scheme, chunks: Iterable[StoredChunk]) -> list[bytes]:
+    in_key, keys = scheme_bytes(scheme), []
+    for chunk in chunks:
+        keys.append((stripe_key if chunk.fragments else chunk_key)(space, in_key, chunk.chunk_id))
+        for fragment in chunk.fragments:
+            keys.append(chunk_key(space, in_key, fragment.fragment_id))  # noqa: PERF401 - most chunks have none
     return keys
+
+
+def _put_object(_: _Planning, space: int, command: PutObject) -> list[bytes]:
+    keys = _chunk_keys(space, command.body.parts[0].scheme, command.chunks) if type(command.body) is Parts else []
+    keys.append(versions_key(space, command.bucket_id, command.key.encode()))
+    return keys
+
+
+def _put_part(_: _Planning, space: int, command: PutPart) -> list[bytes]:
+    return [
+        upload_key(space, command.bucket_id, command.key.encode(), command.upload_id),
+        *(part_key(space, command.upload_id, command.number, kind) for kind in (Kind.PART, Kind.PART_CHUNKS)),
+        *_chunk_keys(space, command.part.scheme, command.chunks),
+    ]
+
+
+def _deletions(planning: _Planning, space: int, command: DeleteObject | DeleteObjects | Expire) -> list[bytes]:
+    return [versions_key(space, planning[command.bucket], key.encode()) for key in command.changed_keys]
+
+
+def _add_holders(_: _Planning, space: int, command: AddHolders) -> list[bytes]:
+    return _chunk_keys(space, command.scheme, command.chunks)
+
+
+def _dereference(planning: _Planning, space: int, command: Dereference) -> list[bytes]:
+    limit = min(max(command.limit, 1), ROWS_MAX)
+    trash = islice(rows_below(planning.rows, space_key(space, Kind.TRASH)), limit)
+    parts = (part for _, row in trash for part in _trashed_parts(planning.rows, space, decode_trash(row)))
+    keys = (
+        (stripe_key if type(part.scheme) is Coded else chunk_key)(space, scheme_bytes(part.scheme), ref.chunk_id)
+        for part in parts
+        for ref in part.chunks
+    )
+    return [*islice(keys, limit)]
+
+
+def _trashed_parts(rows: Reader, space: int, trash: Trash) -> Iterator[Part]:
+    yield from trash.parts
+    for named in trash.rows:
+        stored = (part_number(key) for key, _ in rows_below(rows, parts_key(space, named.upload_id)))
+        for number in islice(named.numbers or stored, ROWS_MAX):
+            if (part := find_part(rows, space, named.upload_id, number)) is not None:
+                yield part
+
+
+def _mark_garbage(planning: _Planning, space: int, command: MarkGarbage) -> list[bytes]:
+    stop = zero_key(space, max(command.horizon, 0), b"", b"")
+    found = planning.rows.scan(space_key(space, Kind.ZERO) + command.after, stop)
+    chunks = space_key(space, Kind.CHUNK)
+    return [chunks + key[len(stop) :] for key, _ in islice(found, min(max(command.limit, 1), ROWS_MAX) + 1)]
+
+
+def _drop_garbage(_: _Planning, space: int, command: DropGarbage) -> list[bytes]:
+    return [chunk_key(space, scheme_bytes(chunk.scheme), chunk.chunk_id) for chunk in command.chunks]
+
+
+_KEYS: dict[type[msgspec.Struct], Callable[[_Planning, int, Any], list[bytes]]] = {
+    PutObject: _put_object,
+    PutPart: _put_part,
+    DeleteObject: _deletions,
+    DeleteObjects: _deletions,
+    Expire: _deletions,
+    AddHolders: _add_holders,
+    Dereference: _dereference,
+    MarkGarbage: _mark_garbage,
+    DropGarbage: _drop_garbage,
+}
+"""The rows of a command that are likely to be cold. The rows that most commands use stay cached without help."""
+
+_TAGS = frozenset(kind.__struct_config__.tag for kind in _KEYS)

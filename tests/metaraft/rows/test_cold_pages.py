@@ -9,16 +9,12 @@ import pytest
 import trio
 
 from metaraft.direct.reader import LISTINGS, LOOKUPS
-from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.query.frequent import FREQUENT
 from metaraft.rows import cold_pages, thread_reader
 from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
 from metaraft.rows.lmdb import LmdbRows, open_environment
-from metaraft.rows.schema import versions_key
 from metaraft.rows.tree import Tree
-from metaraft.storage.prefetch import _written_keys, prefetch_command
 from tests.metaraft.metadata import put, with_bucket
 
 
@@ -82,10 +78,3 @@ async def test_a_read_that_waits_delays_no_other_and_keeps_its_database_open_aft
     trio.lowlevel.current_trio_token().run_sync_soon(gate.set)
     await readers.aclose()
     assert pages
-
-
-@pytest.mark.parametrize("command", [put("a"), DeleteObject("b", "a")])
-async def test_a_prefetch_finds_the_rows_of_a_command_and_ignores_nonsense(readers, command):
-    keys = await readers.read_in_thread(_written_keys, Envelope(1, 1, b"", 0, command))
-    assert any(key.startswith(versions_key(1, 1, b"a")) for key in keys)
-    await prefetch_command(readers, b"\xc1")

@@ -228,7 +228,10 @@ def on_slow_disk(nursery, monkeypatch):
     return execute
 
 
-@pytest.mark.parametrize(("second", "expected"), [(WRITE, [[1, 2, 3]]), (RaiseLevel(2), [[1], [2], [3]])])
+@pytest.mark.parametrize(
+    ("second", "expected"),
+    [(WRITE, [[1, 2, 3]]), (CASES["many chunks"][0], [[1, 2, 3]]), (RaiseLevel(2), [[1], [2], [3]])],
+)
 async def test_a_transaction_in_a_thread_takes_writes_until_a_read(on_slow_disk, second, expected):
     database = Transactions([WRITE, second, WRITE])
     applier = await on_slow_disk(database, 3)
