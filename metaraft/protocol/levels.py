@@ -21,13 +21,14 @@ from functools import cache
 from typing import Any, TypeAliasType, get_args
 
 from msgspec import NODEFAULT, Struct
-from msgspec.structs import astuple, fields, replace
+from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.compression import COMPRESSION_LEVEL
 from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
 from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, Coded
+from metaraft.protocol.struct_functions import compiled, is_set, tuple_fields
 from metaraft.protocol.targets import ADDED_TARGET_KINDS, TargetKind
 
 type _Rule = Callable[[Any], int]
@@ -94,29 +95,21 @@ def _may_be_added(annotation: object) -> bool:
 @cache
 def _struct_rule(kind: type[Struct]) -> _Rule:
     """A rule that looks only at the fields that may need a level."""
-    level_min: int = getattr(kind, "level_min", 1)
-    names, added = kind.__struct_fields__, added_fields(kind)
-    first_added, defaults = len(names) - len(added), tuple(default for _, default, _ in added)
-    assert names[first_added:] == tuple(name for name, _, _ in added), "added fields follow all others"
-    checksums = [at for at, field in enumerate(fields(kind)) if field.type == dict[ChecksumAlgorithm, Checksum]]
-    nested = [at for at in map(names.index, fields_containing(kind, _may_be_added)) if at not in checksums]
-    has_scheme = hasattr(kind, "level_min") and "scheme" in names
-
-    def rule(value: Any) -> int:
-        level, values = level_min, astuple(value)
-        if values[first_added:] != defaults:
-            level = max(level, *[since for name, default, since in added if getattr(value, name) != default])
-        if has_scheme and isinstance(value.scheme, Coded):
-            level = max(level, CODING_LEVEL)
-        for at in checksums:
-            if not ADDED_ALGORITHMS.keys().isdisjoint(values[at]):
-                level = max(level, _highest(values[at]))
-        for at in nested:
-            if (inner := values[at]) and (needed := _rules[type(inner)](inner)) > level:
-                level = needed
-        return level
-
-    return rule
+    names, added, tuples = kind.__struct_fields__, added_fields(kind), tuple_fields(kind)
+    assert names[len(names) - len(added) :] == tuple(name for name, _, _ in added), "added fields follow all others"
+    checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
+    lines = [f"level = {getattr(kind, 'level_min', 1)}"]
+    lines += [f"if {is_set(name, default)}: level = max(level, {since})" for name, default, since in added]
+    if hasattr(kind, "level_min") and "scheme" in names:
+        lines.append(f"if isinstance(value.scheme, Coded): level = max(level, {CODING_LEVEL})")
+    for name in fields_containing(kind, _may_be_added):
+        if name in checksums:
+            lines.append(f"if not has_none_added(value.{name}): level = max(level, highest(value.{name}))")
+        else:
+            lines.append(f"for inner in value.{name}:" if name in tuples else f"if inner := value.{name}:")
+            lines.append("    if (needed := rules[type(inner)](inner)) > level: level = needed")
+    used = {"rules": _rules, "highest": _highest, "Coded": Coded, "has_none_added": {*ADDED_ALGORITHMS}.isdisjoint}
+    return compiled(kind, [*lines, "return level"], used | {f"default_{name}": default for name, default, _ in added})
 
 
 def _registration_level(command: RegisterDisk) -> int:

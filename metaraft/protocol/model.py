@@ -229,7 +229,7 @@ class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts"):
 
     @property
     def saved_bytes(self) -> int:
-        return sum([part.saved_bytes for part in self.parts])
+        return sum([ref.saved_bytes for part in self.parts for ref in part.chunks if type(ref.stored) is not int])
 
 
 class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_marker"):

@@ -76,6 +76,18 @@ def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
     return Goal(scheme, encrypt, decompress=stored.saved_bytes > 0)
 
 
+def surely_meets_goal(bucket: Bucket, version: Version) -> bool:
+    """A quick test for most new versions. If it is False, only `goal_of` tells whether the version meets its goal."""
+    if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:
+        return False
+    if type(body := version.body) is not Parts:
+        return type(body) is not Assembled
+    for part in body.parts:
+        if part.scheme != bucket.scheme:
+            return False
+    return type(bucket.scheme) is Replicated
+
+
 def stays_plain(key_name: str) -> str:
     """Why a locked version is not encrypted under a key in Vault."""
     return (

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
-from msgspec.structs import astuple
 
 from metaraft.protocol.levels import added_fields, fields_containing
+from metaraft.protocol.struct_functions import compiled, is_set, tuple_fields
 
 type _Trim = Callable[[Any], object]
 
@@ -49,28 +49,30 @@ def _trimmer(kind: type) -> _Trim | None:
 
 
 def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
-    config = kind.__struct_config__
-    tag = () if config.tag is None else (config.tag,)
-    names = (config.tag_field,) * len(tag) + kind.__struct_fields__
-    keys = None if config.array_like else names[: len(tag)] + kind.__struct_encode_fields__
-    defaults = tuple(default for _, default, _ in added_fields(kind))
-    first = len(names) - len(defaults)
-    nested = [names.index(name, len(tag)) for name in fields_containing(kind, lambda one: hasattr(one, "added"))]
+    config, added, names = kind.__struct_config__, added_fields(kind), kind.__struct_fields__
+    nested, tuples = fields_containing(kind, lambda one: hasattr(one, "added")), tuple_fields(kind)
+    if not (added or nested):
+        return None
 
-    def trim(value: msgspec.Struct) -> object:
-        values, count = tag + astuple(value), first
-        if values[first:] != defaults:
-            count = len(values)
-            while values[count - 1] == defaults[count - first - 1]:
-                count -= 1
-        used: Any = values[:count]
-        if nested:
-            used = [*used]
-            for at in nested:
-                if at >= count:
-                    break
-                if (trim_inner := _trimmers[type(used[at])]) is not None:
-                    used[at] = trim_inner(used[at])
-        return used if keys is None else dict(zip(keys, used))  # noqa: B905 - the keys of unused fields are left over
+    def trimmed(name: str) -> str:
+        if name not in nested:
+            return f"value.{name}"
+        if name in tuples:
+            return f"[item if (trim := trimmers[type(item)]) is None else trim(item) for item in value.{name}]"
+        return f"(value.{name} if (trim := trimmers[type(value.{name})]) is None else trim(value.{name}))"
 
-    return trim if defaults or nested else None
+    def first_fields(count: int) -> str:
+        items = [] if config.tag is None else [(config.tag_field, repr(config.tag))]
+        items += zip(kind.__struct_encode_fields__[:count], map(trimmed, names[:count]), strict=True)
+        if config.array_like:
+            return "(" + "".join(f"{item}, " for _, item in items) + ")"
+        return "{" + ", ".join(f"{key!r}: {item}" for key, item in items) + "}"
+
+    lines = [
+        f"if {is_set(name, default)}: return {first_fields(names.index(name) + 1)}"
+        for name, default, _ in reversed(added)
+    ]
+    defaults = {f"default_{name}": default for name, default, _ in added}
+    return compiled(
+        kind, [*lines, f"return {first_fields(len(names) - len(added))}"], {"trimmers": _trimmers} | defaults
+    )

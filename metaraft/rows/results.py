@@ -99,10 +99,9 @@ class KeptResults:
         self._newest_key, self._newest_minute, self._newest_bytes = row_key, minute, 0
 
     def _add(self, results: dict[bytes, bytes]) -> None:
-        for key, result in results.items():
-            self._newest[key] = result
-            self._newest_bytes += len(key) + len(result)
-            self._row_keys[key] = self._newest_key
+        self._newest |= results
+        self._newest_bytes += sum(map(len, results)) + sum(map(len, results.values()))
+        self._row_keys |= dict.fromkeys(results, self._newest_key)
 
     def _stored(self, row_key: bytes) -> list[tuple[bytes, bytes]]:
         row = self._rows.get(row_key)

@@ -20,13 +20,15 @@ from metaraft.rows.schema import (
     versions_key,
 )
 
+_REWRITE = prefix(Kind.REWRITE)
+
 decode_queued = msgspec.msgpack.Decoder(Queued).decode
 decode_progress = msgspec.msgpack.Decoder(RewriteProgress).decode
 
 
 def queued_key(version_row: bytes) -> bytes:
     """Key of the REWRITE row for the key of a VERSION row or a PAST row. So an ended version stays queued."""
-    return prefix(Kind.REWRITE) + version_row[1:]
+    return _REWRITE + version_row[1:]
 
 
 def find_version(rows: Reader, bucket: Bucket, key: str, revision: int) -> tuple[bytes, bytes] | None:

@@ -83,6 +83,7 @@ Rules:
 import enum
 import struct
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import ClassVar, Protocol
 
 import msgspec
@@ -463,6 +464,7 @@ def scheme_bytes(scheme: Scheme) -> bytes:
     return bytes((scheme.pool << 2 | 2, scheme.k, scheme.m))
 
 
+@lru_cache(maxsize=256)
 def parse_scheme(data: bytes) -> Scheme:
     """The inverse of `scheme_bytes`."""
     kind, first, second = data

@@ -8,7 +8,7 @@ import msgspec
 
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.changes import Subjects
-from metaraft.protocol.model import Bucket, Disk, Usage, Version
+from metaraft.protocol.model import Bucket, Disk, Scheme, Usage, Version
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
@@ -64,6 +64,8 @@ class Counters:
         self.rows = rows
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
         self.zones = Zones.of(self.disks.values())
+        self.durable: dict[tuple[Scheme, tuple[bytes, ...], int], bytes] = {}
+        """The `scheme_bytes` for each scheme, holders and level that were found durable in these `zones`."""
         self.load()
 
     def load(self) -> None:
@@ -161,7 +163,7 @@ class Counters:
         self.rows.put(disk_key(disk.disk_id), encode_row(disk))
         self.disks[disk.disk_id] = disk
         self.state.host_changes += self.state.level >= 3
-        self.zones = Zones.of(self.disks.values())
+        self.zones, self.durable = Zones.of(self.disks.values()), {}
 
     def registered(self, disk_id: bytes) -> bool:
         """Whether the replicas and acknowledgements of a disk count."""

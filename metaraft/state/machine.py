@@ -343,6 +343,21 @@ def _has_news(counters: Counters, command: object, result: Result) -> bool:
     return not (isinstance(command, commands.steward.RenewShare) and command.is_working) or counters.has_ended_rest
 
 
+def _invalid_envelope(state: State, envelope: Envelope) -> Failed:
+    """The refusal of an envelope that is not valid. Raises UnknownMeaning for a version above this program's level."""
+    if envelope.version > LEVEL:
+        raise UnknownMeaning(f"a command has version {envelope.version}; this program knows up to {LEVEL}")
+    if not 0 < envelope.version <= state.level:
+        return refused("UnknownLevel", f"command version is {envelope.version}; the cluster is at level {state.level}")
+    if len(envelope.key) != IDEMPOTENCY_KEY_BYTES:
+        return refused("BadCommand", f"an idempotency key has {IDEMPOTENCY_KEY_BYTES} bytes, not {len(envelope.key)}")
+    if envelope.not_after_ms > state.state_time_ms + RESULT_KEPT_MS_MAX:
+        return refused("BadCommand", f"not_after is more than {RESULT_KEPT_MS_MAX} ms ahead of state time")
+    if state.state_time_ms > envelope.not_after_ms:
+        return refused("TooLate", f"not_after was {envelope.not_after_ms}; state time is {state.state_time_ms}")
+    return refused("NoSuchSpace", f"there is no space {envelope.space}")
+
+
 class Machine:
     """Applies entries to `rows`. After an exception, abort the transaction and discard the machine."""
 
@@ -425,25 +440,17 @@ class Machine:
     def _execute(self, envelope: Envelope) -> tuple[Result, bool]:
         """Execute a command. Returns its result, and whether that must be kept."""
         counters = self._counters
-        if envelope.version > LEVEL:
-            raise UnknownMeaning(f"a command has version {envelope.version}; this program knows up to {LEVEL}")
-        if not 0 < envelope.version <= counters.state.level:
-            message = f"command version is {envelope.version}; the cluster is at level {counters.state.level}"
-            return refused("UnknownLevel", message), False
-        if len(envelope.key) != IDEMPOTENCY_KEY_BYTES:
-            message = f"an idempotency key has {IDEMPOTENCY_KEY_BYTES} bytes, not {len(envelope.key)}"
-            return refused("BadCommand", message), False
-        if envelope.not_after_ms > counters.state.state_time_ms + RESULT_KEPT_MS_MAX:
-            message = f"not_after is more than {RESULT_KEPT_MS_MAX} ms ahead of state time"
-            return refused("BadCommand", message), False
-        if counters.state.state_time_ms > envelope.not_after_ms:
-            message = f"not_after was {envelope.not_after_ms}; state time is {counters.state.state_time_ms}"
-            return refused("TooLate", message), False
-        if envelope.space not in counters.spaces:
-            return refused("NoSuchSpace", f"there is no space {envelope.space}"), False
-        since = envelope.access_revision
-        same_rules = not since or counters.access_changes.leave_valid(envelope.access_subjects, since)
-        for name, bucket_id in envelope.buckets if same_rules or counters.state.level < 3 else ():
+        state = counters.state
+        if not (
+            0 < envelope.version <= state.level
+            and len(envelope.key) == IDEMPOTENCY_KEY_BYTES
+            and 0 <= envelope.not_after_ms - state.state_time_ms <= RESULT_KEPT_MS_MAX
+            and envelope.space in counters.spaces
+        ):
+            return _invalid_envelope(state, envelope), False
+        since, changes = envelope.access_revision, counters.access_changes
+        same_rules = not since or since == changes.revision or changes.leave_valid(envelope.access_subjects, since)
+        for name, bucket_id in envelope.buckets if same_rules or state.level < 3 else ():
             bucket = counters.bucket(name)
             if bucket is None or bucket.bucket_id != bucket_id:
                 return no_such_bucket(name), True

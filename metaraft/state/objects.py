@@ -98,7 +98,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         if type(changes) is Failed:
             return changes
         write_references(counters, space, changes)
-    version = Version(  # Python builds a dict for a call with more than 15 keywords
+    version = Version(  # each keyword would be searched among the names of the fields
         counters.revise(space),
         counters.state.date_ms,
         command.size,
@@ -109,13 +109,13 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         command.user_metadata,
         command.checksums,
         command.owner,
-        null=makes_null(bucket),
-        tags=command.tags,
-        acl=command.acl,
-        lock=new_lock(counters.state, bucket, command.lock) if bucket.lock else None,
-        encryption=command.encryption,
-        replicas=as_replica(origin) if origin else None,
-        storage_class=storage_class,
+        makes_null(bucket),
+        command.tags,
+        command.acl,
+        new_lock(counters.state, bucket, command.lock) if bucket.lock else None,
+        command.encryption,
+        as_replica(origin) if origin else None,
+        storage_class,
     )
     return add_version(counters, place, newest, version, original=original)
 
@@ -149,12 +149,14 @@ def invalid_part(part: Part) -> str | None:
     """Why the references of a part are inconsistent, or None."""
     total = 0
     for ref in part.chunks:
-        if (frames := ref.frames) is not None:
-            reason = frames.invalid() if part.compressed else "only a compressed part has frames"
-            if reason is not None:
-                return reason
-        if ref.offset < 0 or ref.length < 1 or ref.offset + ref.length > ref.content_bytes:
-            return f"bytes {ref.offset} to {ref.offset + ref.length} are not in a chunk of {ref.content_bytes} bytes"
+        if isinstance(stored := ref.stored, int):
+            content_bytes = stored
+        elif (reason := stored.invalid() if part.compressed else "only a compressed part has frames") is not None:
+            return reason
+        else:
+            content_bytes = stored.content_bytes
+        if ref.offset < 0 or ref.length < 1 or ref.offset + ref.length > content_bytes:
+            return f"bytes {ref.offset} to {ref.offset + ref.length} are not in a chunk of {content_bytes} bytes"
         total += ref.length
     return None if total == part.size else f"a part's chunks have {total} bytes, not {part.size}"
 

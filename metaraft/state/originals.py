@@ -18,7 +18,7 @@ from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.state.counters import Counters
 from metaraft.state.locks import protection
 from metaraft.state.replication_backlog import superseded
-from metaraft.state.versions import Found, Place, named_version, present, version_added
+from metaraft.state.versions import Found, Place, named_version, object_done, present
 
 type Content = tuple[int, str] | None
 """The size and the computed ETag of a new version, or None for a delete marker."""
@@ -51,7 +51,8 @@ def admit_original(
         # If the replica of an older version has arrived above the holder, the key must not end on that replica.
         is_hidden = holder.row_key != newest.row_key and newest.version.origin.source
         if origin is None or not (original.is_sent_anew or is_hidden):
-            return version_added(bucket, holder.version, bucket.versioning, existed=present(newest) is not None)
+            existed = present(newest) is not None
+            return object_done(holder.version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
     if origin is not None:
         return Original("", counters.state.date_ms, original.etag)
     if holder is not None and wanted == NULL:

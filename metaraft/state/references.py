@@ -1,7 +1,7 @@
 """Adds, moves and removes references to chunks and stripes. Pure. `metaraft.state.chunks` has the rules."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -27,11 +27,13 @@ from metaraft.state.counters import Counters
 SHARED_CHECKED_MAX = 4096
 """References of a copy whose holders are checked at level 3: 32 GiB in full chunks."""
 
+_DURABLE_CACHED_MAX = 4096
+
 _STRIPE_COST = 6
 """A stripe counts as so many of these references, so that 5 GiB of full stripes are still checked."""
 
 
-class ChunkChange(msgspec.Struct, frozen=True):
+class ChunkChange(msgspec.Struct, frozen=True, gc=False):
     """A chunk row before and after the references of a command are added. A stripe's row has no `before`."""
 
     key: bytes
@@ -42,16 +44,15 @@ class ChunkChange(msgspec.Struct, frozen=True):
 
 
 def check_new(
-    counters: Counters, space: int, scheme: Scheme, parts: Iterable[Part], stored: Iterable[StoredChunk]
+    counters: Counters, space: int, scheme: Scheme, parts: Sequence[Part], stored: Iterable[StoredChunk]
 ) -> list[ChunkChange] | Failed:
     """The changes to chunk rows for the references of a new body, or the refusal. Writes nothing.
 
     The chunks may have been stored before the bucket got its present `scheme`; from level 2 on that is accepted.
     """
-    parts = tuple(parts)
-    if counters.state.level >= 2 and parts:
+    if (level := counters.state.level) >= 2 and parts:
         scheme = parts[0].scheme
-        if not is_storable(scheme, counters.state.level) or (isinstance(scheme, Replicated) and scheme.n > COPIES_MAX):
+        if not is_storable(scheme, level) or (type(scheme) is Replicated and scheme.n > COPIES_MAX):
             return refused("BadBody", f"there are no chunks of {scheme}")
     by_id = {chunk.chunk_id: chunk for chunk in stored}
     counts: dict[bytes, int] = {}
@@ -65,31 +66,34 @@ def check_new(
             counts[ref.chunk_id] = counts.get(ref.chunk_id, 0) + 1
     changes: list[ChunkChange] = []
     for chunk_id, count in counts.items():
-        chunk = by_id[chunk_id]
-        if isinstance(scheme, Coded):
-            more = _reference_stripe(counters, space, scheme, chunk, count)
-        else:
-            more = _reference(counters, space, scheme, chunk, count)
-        if type(more) is Failed:
+        if isinstance(scheme, Replicated):
+            if type(change := _reference(counters, space, scheme, by_id[chunk_id], count)) is Failed:
+                return change
+            changes.append(change)
+        elif type(more := _reference_stripe(counters, space, scheme, by_id[chunk_id], count)) is Failed:
             return more
-        changes += more
+        else:
+            changes += more
     return changes
 
 
 def _reference(
     counters: Counters, space: int, scheme: Replicated, stored: StoredChunk, count: int
-) -> list[ChunkChange] | Failed:
+) -> ChunkChange | Failed:
     chunk_id = stored.chunk_id
     acknowledged = _acknowledged(counters, space, stored)
     if type(acknowledged) is Failed:
         return acknowledged
-    if len(acknowledged) < scheme.write_quorum:
-        message = f"chunk {chunk_id.hex()} is on {len(acknowledged)} registered disks; {scheme.write_quorum} are needed"
-        return Failed("unavailable", "PutAgain", message)
-    if not is_durable(counters, scheme, acknowledged):
-        return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
-    change = _merged(counters, space, scheme_bytes(scheme), chunk_id, Chunk(stored.size, count, None, acknowledged))
-    return change if type(change) is Failed else [change]
+    if (in_key := counters.durable.get(placement := (scheme, acknowledged, counters.state.level))) is None:
+        if (disks := len(acknowledged)) < scheme.write_quorum:
+            message = f"chunk {chunk_id.hex()} is on {disks} registered disks; {scheme.write_quorum} are needed"
+            return Failed("unavailable", "PutAgain", message)
+        if not is_durable(counters, scheme, acknowledged):
+            return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
+        if len(counters.durable) >= _DURABLE_CACHED_MAX:
+            counters.durable.clear()
+        in_key = counters.durable[placement] = scheme_bytes(scheme)
+    return _merged(counters, space, in_key, chunk_id, Chunk(stored.size, count, None, acknowledged))
 
 
 def _reference_stripe(
@@ -125,23 +129,23 @@ def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[
     if len(stored.chunk_id) != CHUNK_ID_BYTES or not 0 < stored.size <= CHUNK_BYTES:
         message = f"a chunk has an id of {CHUNK_ID_BYTES} bytes and 1 to {CHUNK_BYTES} bytes, not {stored.size}"
         return refused("BadBody", message)
-    horizon = counters.horizon(space)
-    acknowledged: list[bytes] = []
+    horizon, in_use = counters.spaces[space].horizon, counters.zones.by_disk
+    acknowledged: tuple[bytes, ...] = ()
     for ack in stored.acks:
         if ack.seen < horizon:
             message = f"chunk {stored.chunk_id.hex()} was acknowledged at revision {ack.seen}; the horizon is {horizon}"
             return Failed("unavailable", "PutAgain", message)
-        if ack.disk_id not in acknowledged and ack.disk_id in counters.zones.by_disk:
-            acknowledged.append(ack.disk_id)
-    return tuple(acknowledged)
+        if (disk_id := ack.disk_id) in in_use and disk_id not in acknowledged:
+            acknowledged += (disk_id,)
+    return acknowledged
 
 
 def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, added: Chunk) -> ChunkChange | Failed:
     """The change that adds the references and holders of `added` to a chunk's row."""
     key = chunk_key(space, scheme, chunk_id)
-    before = read_chunk(counters, key)
-    if before is None:
+    if (row := counters.rows.get(key)) is None:
         return ChunkChange(key, scheme, chunk_id, None, added)
+    before = decode_chunk(row)
     if before.size != added.size:
         return refused("BadBody", f"chunk {chunk_id.hex()} has {before.size} bytes, not {added.size}")
     if before.stripe != added.stripe:
@@ -210,13 +214,15 @@ def write_references(counters: Counters, space: int, changes: Iterable[ChunkChan
             rows.delete(zero_key(space, before.zero_since, change.scheme, change.chunk_id))
 
 
-def count_references(parts: Iterable[Part]) -> Counter[tuple[bytes, bytes]]:
-    """Number of references by (scheme, chunk id)."""
-    counts: Counter[tuple[bytes, bytes]] = Counter()
+def count_references(
+    parts: Iterable[Part], counts: Counter[tuple[bytes, bytes]] | None = None
+) -> Counter[tuple[bytes, bytes]]:
+    """Number of references by (scheme, chunk id). The references are added to `counts` if that is given."""
+    counts = Counter() if counts is None else counts
     for part in parts:
         scheme = scheme_bytes(part.scheme)
         for ref in part.chunks:
-            counts[scheme, ref.chunk_id] += 1
+            counts[scheme, ref.chunk_id] = counts.get((scheme, ref.chunk_id), 0) + 1
     return counts
 
 
@@ -284,7 +290,7 @@ def read_chunk(counters: Counters, key: bytes) -> Chunk | None:
 
 def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) -> Stripe | None:
     """The STRIPE row of a chunk; None also if the scheme is not coded."""
-    if not isinstance(parse_scheme(scheme), Coded):
+    if type(parse_scheme(scheme)) is not Coded:
         return None
     row = counters.rows.get(stripe_key(space, scheme, chunk_id))
     return None if row is None else decode_stripe(row)

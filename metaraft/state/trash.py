@@ -78,10 +78,10 @@ def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket
 def release_body(counters: Counters, space: int, body: Body) -> Released:
     """Release the body of a version that is being deleted. Returns what must go to the trash."""
     match body:
-        case Inline() | DeleteMarker():
-            return Released()
         case Parts():
             return Released(body.parts)
+        case Inline() | DeleteMarker():
+            return Released()
         case Assembled(upload_id):
             assembly = find_assembly(counters, space, upload_id)
             assert assembly is not None, "a version has its parts"
@@ -98,7 +98,7 @@ def _set_count(counters: Counters, space: int, upload_id: bytes, assembly: Assem
 
 def add_trash(counters: Counters, space: int, revision: int, trash: Trash) -> None:
     """Write the trash row of the mutation `revision`, unless the row would be empty. Call this once per mutation."""
-    if trash.rows or any(part.chunks for part in trash.parts):
+    if trash.rows or [part for part in trash.parts if part.chunks]:
         counters.rows.insert(trash_key(space, revision), encode_row(trash))
 
 
@@ -119,7 +119,7 @@ def dereference(counters: Counters, space: int, command: Dereference) -> Result:
             counters.rows.delete(key)
         else:
             counters.rows.put(key, encode_row(rest))
-        row = counters.rows.first(start, stop)
+        row = counters.rows.first(key, stop)
     remove_references(counters, space, revision, counts)
     return Dereferenced(counts.total(), more=row is not None)
 
@@ -129,8 +129,9 @@ def _take_references(
 ) -> tuple[int, Trash | None]:
     """Add up to `left` references of a trash row to `counts`. Returns the unused limit and the rest of the row."""
     taken, parts = _split(trash.parts, left)
-    counts.update(count_references(taken))
-    left -= sum(len(part.chunks) for part in taken)
+    count_references(taken, counts)
+    for part in taken:
+        left -= len(part.chunks)
     rows = list(trash.rows)
     while rows and left:
         left, rest = _take_rows(counters, space, rows.pop(0), left, counts)

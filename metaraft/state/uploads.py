@@ -40,9 +40,9 @@ from metaraft.state.versions import (
     makes_null,
     newest_version,
     no_room,
+    object_done,
     place_of,
     present,
-    version_added,
     version_at,
 )
 
@@ -173,7 +173,7 @@ def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUploa
     found = version_at(counters, place, assembly.revision)  # no other key has a version of that revision
     if found is None or found.version.etag != ((command.original and command.original.etag) or command.etag):
         return None
-    return version_added(bucket, found.version, assembly.versioning, existed=assembly.existed)
+    return object_done(found.version, assembly.versioning, existed=assembly.existed, lifecycle=bucket.lifecycle)
 
 
 def _rewritten_id(counters: Counters, place: Place, upload_id: bytes) -> bytes:

@@ -26,11 +26,11 @@ from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
-from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Inline, Parts, Version, Versioning, Which
+from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.new_ids import new_id
 from metaraft.protocol.originals import NULL, ORIGINALS_LEVEL, Original
 from metaraft.protocol.results import Failed, ObjectDone, refused
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.rewrites import goal_of, surely_meets_goal
 from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, preserved_key
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
@@ -64,7 +64,7 @@ _decode_revision = msgspec.msgpack.Decoder(int).decode
 _NOTHING = Released()
 
 
-class Place(msgspec.Struct, frozen=True):
+class Place(msgspec.Struct, frozen=True, gc=False):
     """An object key in a bucket; `versions` is the prefix of its versions' row keys."""
 
     bucket: Bucket
@@ -78,7 +78,7 @@ class Place(msgspec.Struct, frozen=True):
 
 
 @final
-class Found(msgspec.Struct, frozen=True):
+class Found(msgspec.Struct, frozen=True, gc=False):
     """A version and the key of its row."""
 
     row_key: bytes
@@ -95,9 +95,7 @@ class Found(msgspec.Struct, frozen=True):
 
 def place_of(bucket: Bucket, key: str) -> Place | Failed:
     """The place of an object key in a bucket. Refused: InvalidKey."""
-    encoded = key.encode()
-    reason = invalid_key(key, encoded)
-    if reason is not None:
+    if (reason := invalid_key(key, encoded := key.encode())) is not None:
         return refused("InvalidKey", reason)
     return Place(bucket, key, versions_key(bucket.space, bucket.bucket_id, encoded))
 
@@ -317,7 +315,7 @@ def add_version(  # noqa: PLR0912 - a branch for each feature saves its call
     if bucket.replication or (newest and newest.version.replicas):
         version = note_added(counters, bucket, place.key, version, newest and newest.version, send=send)
     rows.insert(row_key, encode_row(version))
-    if type(version.body) is not Inline or bucket.encrypts_existing:
+    if not surely_meets_goal(bucket, version):
         goal = goal_of(bucket, version)
         if type(version.body) is not Assembled:
             converted = type(version.body) is not Parts or all(map(goal.has, version.body.parts))
@@ -334,7 +332,8 @@ def add_version(  # noqa: PLR0912 - a branch for each feature saves its call
         add_trash(counters, bucket.space, version.revision, trash)
     if bucket.feed:
         record_added(counters, bucket, place.key, version)
-    return version_added(bucket, version, bucket.versioning, existed=newest is not None and not newest.is_marker)
+    existed = newest is not None and type(newest.version.body) is not DeleteMarker
+    return object_done(version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
 
 
 def _as_original(bucket: Bucket, version: Version, original: Original) -> Version:
@@ -425,29 +424,26 @@ def release_version(counters: Counters, bucket: Bucket, found: Found) -> Release
 
 
 def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
-    if type(version.body) is not DeleteMarker:
+    if type(body := version.body) is not DeleteMarker:
         counters.add_usage(bucket, version.owner, sign * version.size, sign)
-        if type(version.body) is not Inline:
+        if isinstance(body, (Parts, Assembled)) and body.saved_bytes:
             counters.add_saving(bucket, version, sign)
 
 
-def object_done(version: Version, versioning: Versioning, *, existed: bool) -> ObjectDone:
-    """The result for a version. `existed`: the key had a current version before."""
-    return ObjectDone(
-        revision=version.revision,
-        created_ms=version.created_ms,
-        etag=version.etag,
-        existed=existed,
-        null=version.null,
-        stored_id=version.stored_id,
-        delete_marker=type(version.body) is DeleteMarker,
-        size=version.size,
-        checksums=version.checksums,
-        versioning=versioning,
+def object_done(version: Version, versioning: Versioning, *, existed: bool, lifecycle: int = 0) -> ObjectDone:
+    """The result for a version. `existed`: the key had a current version before. For a new version, `lifecycle` is that
+    of its bucket. The result then has what the API needs to name the date of the version's expiry."""
+    return ObjectDone(  # each keyword would be searched among the names of the fields
+        version.revision,
+        version.created_ms,
+        version.etag,
+        existed,
+        version.null,
+        type(version.body) is DeleteMarker,
+        version.size,
+        version.checksums,
+        versioning,
+        lifecycle,
+        version.tags if lifecycle else {},
+        version.stored_id,
     )
-
-
-def version_added(bucket: Bucket, version: Version, versioning: Versioning, *, existed: bool) -> ObjectDone:
-    """The result for a new version, with what the API needs to name the date of its expiry."""
-    done = object_done(version, versioning, existed=existed)
-    return msgspec.structs.replace(done, lifecycle=bucket.lifecycle, tags=version.tags) if bucket.lifecycle else done
