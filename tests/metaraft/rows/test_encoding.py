@@ -147,7 +147,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
         case Upload():
             return encode(released_fields(value)[: None if value.acl is not None else -1])
-        case PartHead() | SlotAssignment() | Chunk() | AccountCounts() | RepairProgress() | Target():
+        case PartHead() | SlotAssignment() | Chunk() | AccountCounts() | RepairProgress() | Target() | LifecycleScan():
             return encode(released_fields(value))
         case Membership(assignments, index):
             return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
