@@ -25,6 +25,7 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import OPERATOR_NAME, load_identity
 from cluster.local.create import STEWARD_NAME
 from metaraft.members.operator import Operator, connected
+from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import DEFAULT_BUCKET
 from metaraft.protocol.queries.buckets import GetUsage
@@ -137,10 +138,12 @@ class Site:
     async def members(self) -> list[MemberStatus]:
         return await self.operator.client.status()
 
+    async def read[T](self, query: Query[T]) -> T:
+        return await self.operator.client.read(query, deadline=trio.current_time() + _RESPONSE_S)
+
     async def built_objects_left(self) -> int:
         """The objects that remain of those that were built. Each object of `write` is one byte larger than these."""
-        deadline = trio.current_time() + _RESPONSE_S
-        usage = (await self.operator.client.read(GetUsage(DEFAULT_BUCKET), deadline=deadline)).usage
+        usage = (await self.read(GetUsage(DEFAULT_BUCKET))).usage
         return usage.objects - (usage.bytes - OBJECT_BYTES * usage.objects)
 
     async def write(self, writes: Writes) -> None:

@@ -14,6 +14,8 @@ from metaraft.members.operator import member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note
 from metaraft.protocol.model import DEFAULT_BUCKET
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.lifecycle import GetLifecycle
 
 _BACKUP, _RESTORED = "metadata.snapshot", "restored"
 
@@ -61,6 +63,41 @@ async def _renew_mirror(site: Site) -> int:
     return site.objects
 
 
+async def _count(site: Site) -> int:
+    """A steward that starts compares all chunk rows with the disks."""
+    before = (await site.read(GetSpace())).space.repair
+
+    async def has_ended() -> bool:
+        found = (await site.read(GetSpace())).space.repair
+        return found is not None and found != before and found.step == "done" and found.scan is None
+
+    site.start(STEWARD_NAME)
+    await site.until(has_ended)
+    return site.objects
+
+
+async def _check(site: Site) -> int:
+    await site.command("check", "--restart")
+    return site.objects
+
+
+async def _scan(site: Site) -> int:
+    """A lifecycle rule for which no object is old enough."""
+
+    async def has_ended() -> bool:
+        scan = (await site.read(GetLifecycle(DEFAULT_BUCKET))).scan
+        return scan is not None and scan.cursor is None
+
+    await _set_rule(site, 2 * OLD_DAYS)
+    await site.until(has_ended)
+    return site.objects
+
+
+async def _set_rule(site: Site, days: int) -> None:
+    site.start(STEWARD_NAME)
+    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(days), "--yes")
+
+
 async def _expire(site: Site) -> int:
     """A lifecycle rule scans all objects, and deletes every tenth one. The cost is counted for each scanned object."""
     target = site.objects - site.objects // 10
@@ -69,8 +106,7 @@ async def _expire(site: Site) -> int:
     async def has_ended() -> bool:
         return await site.built_objects_left() <= target
 
-    site.start(STEWARD_NAME)
-    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(OLD_DAYS // 2), "--yes")
+    await _set_rule(site, OLD_DAYS // 2)
     await site.until(has_ended)
     return max(1, 10 * due)
 
@@ -80,6 +116,9 @@ STEPS: dict[str, Callable[[Site], Awaitable[int]]] = {
     "backup": _save_backup,
     "restore": _restore_backup,
     "mirror": _renew_mirror,
+    "count": _count,
+    "check": _check,
+    "scan": _scan,
     "expire": _expire,
 }
 """In the order in which they run."""
