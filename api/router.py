@@ -94,7 +94,7 @@ class Router:
         return self._names_bucket(headers) or self.names_website(headers)
 
     def names_website(self, headers: Mapping[str, str]) -> bool:
-        """Whether the host of a request is that of a website."""
+        """Whether the request's `Host` header has a name under which a bucket is served as a website."""
         return self._website.bucket_of(headers.get("host", "")) is not None
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:

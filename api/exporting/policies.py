@@ -1,12 +1,16 @@
 """Rewrites policies so that they allow no more in MinIO than they do here. Pure.
 
-A policy in MinIO's dialect goes back as it was given. In any other policy, a part that MinIO lacks or reads more widely
-is left out of an Allow, and widens a Deny. `Translation.lost` names each such part. The differences that are handled:
+A policy that was written for MinIO is exported as it was given. Any other policy may have parts that MinIO does not
+know, or to which MinIO gives a wider meaning. Such a part of an Allow statement is left out, so the statement allows
+less. Such a part of a Deny statement is replaced by a wider one, so the statement denies more. `Translation.lost`
+names each of these parts. The translation handles these differences:
 
-* In MinIO, `BUCKET/*` also covers the bucket. So each action gets only the resources of its own type.
+* In MinIO, the resource `BUCKET/*` also covers the bucket itself. So actions on buckets and actions on objects get
+  separate statements, each with only the resources of its kind.
 * In MinIO, an action on objects also covers their versions. That matters only in buckets that have versions.
 * MinIO knows fewer condition keys, and takes the client's address from a header that every client may send.
-* MinIO asks a bucket policy only about anonymous requests. So its Deny statements become policies of the users.
+* MinIO applies a bucket policy only to anonymous requests. So the Deny statements of a bucket policy are also added
+  to the policy of each user to whom they may apply.
 
 The actions and their condition keys are those that MinIO's releases of 2023-08 and 2025-01 both accept.
 """
@@ -56,7 +60,8 @@ _CONDITIONS = {
     "aws:SecureTransport": ("Bool",),
     "aws:CurrentTime": _DATES,
 }
-"""The condition keys that mean the same in MinIO, with their operators. Only listings have the keys of S3."""
+"""The condition keys that mean the same in MinIO, with their operators. The keys that begin with `s3:` exist only in
+requests that list a bucket."""
 
 _ADMINISTRATOR: list[Json] = [
     {"Effect": "Allow", "Action": ["admin:*"]},
@@ -164,13 +169,14 @@ def _administers(statement: Json) -> bool:
 
 
 def _covered(statement: Json) -> set[str]:
-    """The actions of this cluster that a statement is about."""
+    """The actions of this cluster that the statement's `Action` matches, or that its `NotAction` does not match."""
     matched = set[str]().union(*map(actions_of, listed(statement.get("Action") or statement.get("NotAction"))))
     return matched if "Action" in statement else ACTIONS.keys() - matched
 
 
 def _denied_by_keys(statement: Json) -> set[str]:
-    """The actions on objects that need a use of a named key which the statement names."""
+    """The actions on objects that a Deny of KMS actions prevents. For example, a client that may not call `kms:Decrypt`
+    cannot read an object that is encrypted with a named key."""
     named = _covered(statement) if "Action" in statement else set()
     return {action for use, action in _USES_OF_KEYS.items() if use in named}
 
@@ -181,7 +187,10 @@ def _s3_resources(statement: Json) -> list[str]:
 
 
 class _Translator:
-    """Translates statements of one policy. A Deny whose resources MinIO cannot express gets `everything`."""
+    """Translates the `statements` of one policy `document`. `versioned` names the buckets that have or had versioning.
+
+    If MinIO cannot express the resources of a Deny statement, that statement gets the resources in `everything`.
+    """
 
     def __init__(
         self,
@@ -229,7 +238,8 @@ class _Translator:
     def _allow_without_versions(
         self, statement: Json, actions: set[str], resources: list[str], conditions: Json
     ) -> Iterator[Json]:
-        """Allow the actions, but keep them from covering versions that this cluster's policy does not cover."""
+        """Yield statements that allow the actions. In MinIO, an action on an object also covers its older versions. So
+        where the original policy does not allow the action on versions, a condition or a Deny excludes them."""
         if "s3:GetObjectVersion" in actions and not self._allows(statement, {"s3:GetObject"}, resources):
             self._result.lost.append("s3:GetObjectVersion without s3:GetObject")
             actions = actions - {"s3:GetObjectVersion"}
@@ -301,7 +311,8 @@ class _Translator:
                     one if isinstance(one, str) else json.dumps(one)
                     for one in (given if isinstance(given, list) else [given])
                 ]
-                # One store has the empty text where the other has no value.
+                # Where a request lacks a value, one store compares the empty text and the other finds no value.
+                # So a pattern that matches the empty text is kept only if that difference cannot allow more.
                 is_safe = key.startswith("s3:") and (statement["Effect"] == "Allow") != ("Not" in operator)
                 is_unsure = not is_safe and any(not one.strip("*") for one in values)
                 if (
@@ -315,7 +326,8 @@ class _Translator:
         return kept, unknown
 
     def _allows(self, beside: Json, actions: Collection[str], resources: list[str]) -> bool:
-        """Whether the policy allows the actions on each resource, under no other condition than `beside` has."""
+        """Whether the original policy allows all the actions on each of the resources. Only statements count that have
+        no condition, or the same condition as the statement `beside`."""
         fitting = [
             _s3_resources(one)
             for one in self._statements
@@ -350,7 +362,8 @@ def _statement(effect: str, actions: set[str], resources: list[str], conditions:
 
 
 def _with_version(conditions: Json, operator: str) -> Json:
-    """In MinIO, a request that names no version has the empty text as its version id."""
+    """Add a condition on the version id. With `StringEquals` it matches requests that name no version, and with
+    `StringNotEquals` those that name one, because MinIO gives the former the empty text as their version id."""
     return conditions | {operator: conditions.get(operator, {}) | {"s3:versionid": [""]}}
 
 

@@ -94,7 +94,9 @@ class Sending(Transfer):
     @override
     def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
         super()._read_checksum(headers, in_parts=in_parts)
-        self._had_checksum = self._has_checksum and HEADERS["CRC64NVME"] not in headers  # this cluster adds that one
+        # This cluster adds a CRC64NVME to an object that was uploaded without a checksum. So only another algorithm
+        # shows that the client has sent a checksum, which the target is then expected to keep.
+        self._had_checksum = self._has_checksum and HEADERS["CRC64NVME"] not in headers
         if in_parts and self.kind != "trilith" and not self._had_checksum:
             self._checksum = None
 

@@ -1,4 +1,8 @@
-"""Moves the counts of an extra process to the first process, so that no metric decreases when an extra process ends."""
+"""Moves the counts of an extra process to the first process, so that no metric decreases when an extra process ends.
+
+The counts move with each report. An extra process that is killed loses its counts since its last report, because a
+message for each request would cost more than the extra process gains.
+"""
 
 from dataclasses import dataclass
 from operator import add

@@ -55,7 +55,8 @@ class Mover(ABC):
 
     @abstractmethod
     def fits(self, versions: int, size: int) -> bool:
-        """Whether so many versions with so many bytes may be copied before the next call of `release`."""
+        """Whether the target has room for a batch of this number of `versions`, with `size` bytes of content in all.
+        The import calls `release` before it begins the next batch."""
 
     @abstractmethod
     def release(self, bucket: str, keys: Sequence[Compared]) -> None:

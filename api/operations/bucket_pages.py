@@ -1,4 +1,8 @@
-"""Reads a page of buckets with their usage or their settings, so that no walk costs a query for each bucket."""
+"""Lists buckets together with their usage or some of their settings.
+
+The leader returns these details with each page of buckets, so a listing of all buckets costs one query for each page.
+A leader of an older release returns only the buckets, and then each detail of each bucket costs a further query.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
@@ -14,7 +18,8 @@ type Read = Callable[[Query[Any]], Awaitable[Any]]
 
 
 async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
-    """The page with all that the query asks for. A leader of an older release is asked for each bucket's details."""
+    """Read one page of buckets, with the usage and the settings that the query asks for. A bucket that is deleted
+    meanwhile may be left out. Raises the errors of `read`."""
     page = cast(BucketsFound, await read(query))
     if not page.buckets or page.usages or page.settings or not (query.with_usage or query.settings):
         return page
@@ -29,7 +34,7 @@ async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 
 async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
-    """All pages from that of `query` on, as one page."""
+    """As `read_buckets`, but also read all following pages, and return them joined into one."""
     whole = page = await read_buckets(read, query)
     while page.more:
         page = await read_buckets(read, replace(query, after=page.next_after or page.buckets[-1].name))
@@ -40,5 +45,5 @@ async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 
 def usage_by_name(page: BucketsFound) -> dict[str, Usage]:
-    """The usage of each bucket in the result of a query `with_usage`."""
+    """The usage of each bucket in a page, by the bucket's name. The query of the page must have set `with_usage`."""
     return {bucket.name: usage for bucket, usage in zip(page.buckets, page.usages, strict=True)}

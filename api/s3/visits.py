@@ -48,7 +48,11 @@ _STYLE = (
 
 
 class Visits:
-    """The dialect of links. `domains` are those of virtual-hosted-style requests."""
+    """Answers the requests that have the token of a stored link in their query.
+
+    It looks the token up in `links`, and lets `s3` serve the object or the listing with the rights of the link's owner.
+    A request may name its bucket in the host, as in `BUCKET.DOMAIN`, if that domain is one of the `domains`.
+    """
 
     def __init__(self, links: Links, s3: S3Dialect, domains: tuple[str, ...]) -> None:
         self._links = links

@@ -65,6 +65,8 @@ class Move(Mover):
         self._room = self._measure_room()
 
     def fits(self, versions: int, size: int) -> bool:
+        """Whether one batch may have this number of `versions`, with `size` bytes of content in all. Their copies must
+        fit into the free space, because MinIO's files are removed only after the whole batch is copied."""
         return versions <= _BATCH_VERSIONS and size + versions * _VERSION_BYTES <= self._room
 
     def release(self, bucket: str, keys: Sequence[Compared]) -> None:

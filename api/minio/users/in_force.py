@@ -1,7 +1,10 @@
-"""Separates the records of users that a running MinIO obeys from those that it only keeps. Pure.
+"""Decides which of MinIO's stored users, groups and keys were in force, so that an import grants no new right. Pure.
 
-With LDAP, MinIO gives its own users, their groups and their keys no right, but keeps them on its drives and in its
-export. Neither says whether MinIO uses LDAP. MinIO 2024-02 still obeys these records, and 2024-12 does not.
+While MinIO uses LDAP, it refuses the users that were created in MinIO itself, with their groups and their keys. Their
+records stay on its drives and in its export. Neither the drives nor the export say whether MinIO uses LDAP, so the
+import takes that fact from MinIO's variables, or guesses it from records that name a DN of a directory.
+
+MinIO 2024-12 behaves in this way. MinIO 2024-02 still accepted its own users beside those of LDAP.
 """
 
 import re
@@ -27,7 +30,8 @@ _OTHER_SPELLING = re.compile(r"(^|,)[a-z]*[A-Z][A-Za-z]*=|(?<!\\), | =|= ")
 
 
 class InForce(NamedTuple):
-    """The records that count. `notes` and `losses` map what differs or is left out to the reason."""
+    """`export` has the records to import. `losses` names each record that is left out although MinIO may have obeyed
+    it, and `notes` names each other difference. Both map a name, such as `user anna`, to the reason."""
 
     export: Export
     notes: dict[str, str]
@@ -41,7 +45,11 @@ def stated_ldap(variables: Variables) -> bool | None:
 
 
 def in_force(export: Export, *, uses_ldap: bool | None) -> InForce:
-    """If it is unknown whether MinIO uses LDAP, any record about a DN means that it may."""
+    """Leave MinIO's own users, groups and keys out of an export if MinIO uses LDAP.
+
+    `uses_ldap` is None if MinIO's variables do not say. These records are then left out, and reported as losses, if any
+    record of the export names a DN.
+    """
     export, notes = _with_effective_dns(export)
     names = [*export.external, *export.group_policies, *(key.parent for key in export.keys.values())]
     has_dns = any("=" in name and name not in export.users and name not in export.groups for name in names)
@@ -64,8 +72,12 @@ def in_force(export: Export, *, uses_ldap: bool | None) -> InForce:
 
 
 def _with_effective_dns(export: Export) -> tuple[Export, dict[str, str]]:
-    """MinIO's releases since 2024 ignore the policies of a DN among those of their own users, and earlier releases obey
-    them. So such policies are left out, and count as unreadable if they may deny something."""
+    """Leave out the policies that are attached to a DN as if it were one of MinIO's own users. Returns the rest of the
+    export, and notes for the report.
+
+    MinIO ignores such an attachment since 2024, and obeyed it before. If one of its policies may deny something, the
+    attachment is reported as unreadable, because the user may have more rights without it.
+    """
     misplaced = {dn: names for dn, names in export.user_policies.items() if "=" in dn and dn not in export.users}
     notes, unreadable = dict[str, str](), dict(export.unreadable)
     for dn, names in misplaced.items():

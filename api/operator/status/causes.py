@@ -88,7 +88,11 @@ def _consequence(survey: Survey, *, is_blocked: bool) -> str:
 
 
 def _safety(survey: Survey) -> str:
-    """Whether a server that is filling a drive may lose another one."""
+    """The sentence that says whether a server may lose a drive while it is filling a new one, growing or shrinking.
+
+    A drive may be lost if all members vote, all disks work, and all chunks have the replicas of the final layout. The
+    sentence is empty for a server with fewer than three disks, which never keeps serving without one.
+    """
     facts, space = survey.facts, survey.space
     if len(facts.chunkds) < 3:
         return ""
