@@ -95,6 +95,11 @@ def plural(count: int, one: str, many: str = "") -> str:
     return f"{count} {one if count == 1 else many or one + 's'}"
 
 
+def counted(count: int, one: str, many: str = "") -> str:
+    """As `plural`, for counts that may be large: `12,500 objects`."""
+    return f"{count:,} {one if count == 1 else many or one + 's'}"
+
+
 def human_bytes(count: int) -> str:
     """A size such as 1.5 MiB."""
     size = float(count)

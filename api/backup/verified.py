@@ -89,7 +89,7 @@ def say_lost_keys(lost: list[Key]) -> None:
     for key in lost[:KEYS_SHOWN_MAX]:
         say(f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: it opens under another cluster key")
     if len(lost) > KEYS_SHOWN_MAX:
-        say(f"lost: {len(lost) - KEYS_SHOWN_MAX} more access keys; --json names them")
+        say(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json names them")
     if lost:
         say("they work again under the old file (--cluster-key-file); else replace them: trilith key remove, key add")
 

@@ -24,6 +24,7 @@ from api.declarations.site import Site
 from api.declarations.targets import TARGETS
 from api.operations.buckets import CACHE_S
 from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.text import plural
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import ListAccessKeys
 
@@ -54,7 +55,9 @@ async def apply(site: Site, declaration: Declaration, *, plan: bool) -> Applied:
         try:
             await write(site, entry.name, entry.table)
         except TrilithError as error:
-            progress = f"{done} of {len(planner.steps)} steps were done, and applying the file again does the rest"
+            progress = (
+                f"{done} of {plural(len(planner.steps), 'step')} were done, and applying the file again does the rest"
+            )
             raise type(error)(error.code, f"{entry}: {error.message}; {progress}") from error
     if any(change.field.startswith(("copies", "coded", "compress", "encrypt")) for change in planner.found.changes):
         await trio.sleep(CACHE_S)  # as `Buckets.set_encryption` does

@@ -20,6 +20,7 @@ from api.iam.entities.aws_policies import OF_MINIO
 from api.importing.attempts import FATAL
 from api.minio.users.export import Export, ExportedKey, read_export
 from cluster.errors import Refused
+from cluster.text import plural
 
 _OWN_KEYS = ("site-replicator-0",)
 """The service accounts that MinIO creates for itself."""
@@ -75,7 +76,12 @@ class Users:
         )
         external = present.external.keys() - {*present.users, *present.groups}  # older releases also list their own
         if count := len(external) + sum(key.is_external for key in present.keys.values()):
-            self.lost.append(f"{count} keys and attachments of LDAP or OpenID Connect stay at the target as they are")
+            keys = plural(
+                count,
+                "key or attachment of LDAP or OpenID Connect stays",
+                "keys and attachments of LDAP or OpenID Connect stay",
+            )
+            self.lost.append(f"{keys} unchanged at the target")
         if removed:
             self._present = self._read()
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from api.client.s3 import S3Client
 from api.importing.listing import list_objects, list_versions
 from cluster.errors import Refused, TrilithError
-from cluster.text import human_bytes, human_seconds
+from cluster.text import counted, human_bytes, human_seconds
 
 NAMES_MAX = 1000
 """The most object names that a report lists. The count includes the rest."""
@@ -168,7 +168,7 @@ class Report:
     def not_copied(self) -> list[str]:
         """A line for each setting, and for each feature of objects, that was not copied."""
         return self.settings + [
-            f"{what} ({count:,} objects)" for what, count in sorted(self.count.lost.items()) if count
+            f"{what} ({counted(count, 'object')})" for what, count in sorted(self.count.lost.items()) if count
         ]
 
     @property
@@ -181,15 +181,17 @@ class Report:
         `kept_buckets` counts the buckets that the source has deleted."""
         if not self.is_complete:
             missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
-            return f"{missing:,} objects or buckets not copied"
+            return f"{counted(missing, 'object or bucket', 'objects or buckets')} not copied"
         if self.hides_versions:
             return "all listed objects copied, but the source may have more versions,"
         if self.count.surplus:
             return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
         if kept_buckets:
-            return f"all objects copied, and {kept_buckets:,} more buckets are in this cluster,"
+            buckets = counted(kept_buckets, "more bucket is", "more buckets are")
+            return f"all objects copied, and {buckets} in this cluster,"
         if differing := len(self.not_copied):
-            return f"all objects copied, but {differing:,} settings or features differ,"
+            settings = counted(differing, "setting or feature differs", "settings or features differ")
+            return f"all objects copied, but {settings},"
         if self.uncompared:
             return "equal to the source except for changed tags, which only --tags compares,"
         return "equal to the source"

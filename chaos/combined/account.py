@@ -8,6 +8,7 @@ import msgspec
 from chaos.combined.site import Fault, Site
 from chaos.load.history import Operation
 from chaos.load.linearizability import check_key
+from cluster.text import plural
 
 HISTORY_FILE = "history.json"
 TRANSFERS_FILE = "transfers.json"
@@ -27,9 +28,10 @@ def write(folder: Path, site: Site, began: float) -> None:
     record = {"began": began, "seed": run.seed, "faults": site.faults, "operations": history.operations}
     (folder / HISTORY_FILE).write_bytes(msgspec.json.encode(record))
     faults = f" --faults {run.target}" if run.command == "run" else ""
+    violations = plural(len(run.violations), "violation")
     lines = [
         f"trilith chaos {run.command} --seed {run.seed}{faults}  (commit {run.commit or 'unknown'}, {run.date})",
-        f"{len(run.violations)} violations, {run.lost} lost writes. Times are seconds since the first fault.",
+        f"{violations}, {plural(run.lost, 'lost write')}. Times are seconds since the first fault.",
         "",
         *(f"* {text[:300]}" for text in history.violations[:VIOLATIONS_MAX]),
         *describe_keys(history.operations, site.faults, began),

@@ -10,6 +10,7 @@ from typing import Protocol
 import trio
 
 from cluster.limits import KIB, MIB
+from cluster.text import counted
 
 WARM_SHARE = 0.25
 """Share of the cases until caches are full: memory is measured from there (chosen)."""
@@ -85,8 +86,9 @@ class Report:
     def text(self) -> str:
         """The result for people."""
         responses = ", ".join(f"{name} {count:,}" for name, count in sorted(self.responses.items()))
+        cases = counted(self.cases, "case")
         lines = [
-            f"seed {self.seed}: {self.cases:,} cases in {self.seconds:.0f} s, {self.cases / self.seconds:,.0f}/s",
+            f"seed {self.seed}: {cases} in {self.seconds:.0f} s, {self.cases / self.seconds:,.0f}/s",
             f"responses: {responses}",
         ]
         for name, samples in self.memory.items():
@@ -143,7 +145,7 @@ async def run[C](
             done += len(batch)
             if done % interval < len(batch):
                 measure()
-                say(f"{done:,} cases after {time.monotonic() - began:.0f} s")
+                say(f"{counted(done, 'case')} after {time.monotonic() - began:.0f} s")
 
     measure()
     await fuzzer.prepare(0)
@@ -154,7 +156,7 @@ async def run[C](
     measure()
     if report.fault:
         report.cases = done
-        say(f"fault after {done:,} cases: {report.fault}")
+        say(f"fault after {counted(done, 'case')}: {report.fault}")
         batches = [latest.pop(found_by), *latest.values()]
         smallest = await _smallest(fuzzer, servers, batches)
         report.smallest = [fuzzer.show(case)[:_SHOWN_MAX] for case in smallest]

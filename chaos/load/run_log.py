@@ -14,6 +14,8 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.text import plural
+
 SILENCE = "silence_s"
 """Sample name: seconds from each fault to the acknowledgement of a write that began after it."""
 
@@ -169,15 +171,15 @@ def sample(name: str, values: Sequence[float]) -> Sample:
 
 def text(total: Sum) -> str:
     """A sum in readable form."""
+    faults = plural(total.faults, "fault")
     lines = [
-        f"{total.command} {total.target}: {total.faults} faults in {total.runs} runs and {total.hours:.2f} h;"
+        f"{total.command} {total.target}: {faults} in {plural(total.runs, 'run')} and {total.hours:.2f} h;"
         f" {total.acknowledged_writes} acknowledged writes of {total.operations} operations,"
-        f" {total.lost} lost, {total.violations} violations"
+        f" {total.lost} lost, {plural(total.violations, 'violation')}"
     ]
     lines += [f"  {name}: {count}" for name, count in total.counts.items()]
     for name, found in total.samples.items():
         rare = "p1" if name.endswith("_share") else "p99"
-        lines.append(
-            f"  {name}: p50 {found.p50:.3f}, {rare} {found.rare:.3f}, worst {found.worst:.3f} ({found.count} values)"
-        )
+        values = plural(found.count, "value")
+        lines.append(f"  {name}: p50 {found.p50:.3f}, {rare} {found.rare:.3f}, worst {found.worst:.3f} ({values})")
     return "\n".join(lines)

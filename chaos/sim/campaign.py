@@ -16,6 +16,7 @@ import msgspec
 
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome, simulate
+from cluster.text import plural
 
 FAULT = "fault: "
 
@@ -131,8 +132,9 @@ def report(tally: Tally) -> str:
     """The tally as text."""
     faults = {name.removeprefix(FAULT): count for name, count in tally.counts.items() if name.startswith(FAULT)}
     rate = f", {tally.seeds / tally.cpu_s:.2f} seeds per second of one core" if tally.cpu_s else ""
+    seeds = plural(tally.seeds, "seed")
     lines = [
-        f"{tally.seeds} seeds ({tally.first_seed} to {tally.last_seed}), {tally.virtual_hours:.2f} virtual hours{rate}",
+        f"{seeds} ({tally.first_seed} to {tally.last_seed}), {tally.virtual_hours:.2f} virtual hours{rate}",
         *(f"{count:>9} {name}" for name, count in tally.counts.items() if not name.startswith(FAULT)),
         f"{sum(faults.values()):>9} faults: " + ", ".join(f"{count} {name}" for name, count in faults.items()),
         f"{len(tally.broken):>9} violations" + "".join(f"\n  seed {seed}: {how}" for seed, how in tally.broken.items()),

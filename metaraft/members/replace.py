@@ -22,6 +22,7 @@ from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_start, wait_until_stored
+from cluster.text import plural
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
 from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
@@ -216,4 +217,4 @@ class Replacement:
         for status in found:
             if status.slot == self._plan.slot and status.catch_up is not None:
                 return status.catch_up.describe(status.name, {one.slot: one.name for one in found})
-        return f"{self._node.name} lacks {lacks} entries"
+        return f"{self._node.name} lacks {plural(lacks, 'entry', 'entries')}"

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from cluster.text import human_bytes
+from cluster.text import counted, human_bytes
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.raft.history import Landmark
 from metaraft.raft.membership import Change, Membership
@@ -351,7 +351,7 @@ class CatchUp(msgspec.Struct, frozen=True):
         """The state as a sentence. `names` has the members by slot."""
         source, size = names.get(self.source, "another member"), human_bytes(self.bytes_total)
         if self.step == "log":
-            return f"{member} is catching up from the log, and has {self.entries:,} entries left"
+            return f"{member} is catching up from the log, and has {counted(self.entries, 'entry', 'entries')} left"
         percent = 100 * self.bytes_done // max(1, self.bytes_total)
         if self.step == "check":
             what = f"is verifying the {size} of metadata that it has copied from {source}, and is at {percent} %"

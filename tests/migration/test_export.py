@@ -309,7 +309,7 @@ def test_encrypted_objects_arrive_in_plain_text_only_on_request(top, stack):
     site.trilith("bucket", "set", "box", "--encrypt", "--existing")
     block_until(lambda: SSE in site.store.must("HEAD", "/box/plain").headers)
     report = site.export(able, code=8)
-    assert report["left_out"] == ["the key payroll, so the target encrypts with a key of its own (1 objects)"]
+    assert report["left_out"] == ["the key payroll, so the target encrypts with a key of its own (1 object)"]
     assert all(SSE in able.must("HEAD", f"/box/{key}").headers for key in ("plain", "small", "parts", "payroll"))
 
 

@@ -80,7 +80,8 @@ async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
     others.pop(disk.disk_id, None)
     copies, bucket = (0, "") if disk.pool else await copies_needed(admin)
     if len(others) < copies:
-        return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
+        disks = plural(len(others), "other disk takes", "other disks take")
+        return f"{disks} chunks, and bucket {bucket} has {plural(copies, 'copy', 'copies')} of each"
     if copies > 1 and (reason := loses_zone(info, disk)):
         return reason
     if reason := await loses_coding(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
@@ -99,7 +100,7 @@ async def why_needed(admin: Admin, disk: Disk, size: int) -> str | None:
         scheme, subject = Replicated(scheme_for(own.scheme, 0).disks), f"the class {own.name}"
     if disk.disk_id in working and not Zones.of(info.disks).is_durable(scheme, others.keys() & working):
         idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
-        needs = f"{scheme.write_quorum} disks, and {len(free)} others work"
+        needs = f"{plural(scheme.write_quorum, 'disk')}, and {plural(len(free), 'other works', 'others work')}"
         if len(free) >= scheme.write_quorum:
             needs = "disks in more than one zone"
         return f"a write to {subject} needs {needs}: {idle} take no chunks"

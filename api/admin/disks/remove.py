@@ -116,6 +116,7 @@ def _risk(plan: Removal) -> Risk | None:
         return Risk("NotDrained", f"{name} is needed: {plan.needed}", advice)
     if report.objects_missing or report.untraced:
         down = f"; {', '.join(report.silent)} did not respond, and may have some" if report.silent else ""
-        reason = f"{report.objects_missing} objects or uploads have chunks whose last good replica is on {name}{down}"
+        objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
+        reason = f"{objects} chunks whose last good replica is on {name}{down}"
         return Risk("LastCopies", reason, "Start it again and drain it, or accept the loss with --lose-chunks")
     return None

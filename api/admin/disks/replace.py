@@ -18,6 +18,7 @@ from api.data.space import disks_in_use, disks_of_node
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused
 from cluster.local.hints import make_copies
+from cluster.text import plural
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.model import Disk
 
@@ -83,7 +84,8 @@ def running_disk(admin: Admin, name: str) -> bytes | None:
 
 def describe_loss(report: Report) -> str:
     """What is lost with the old disk."""
-    return f"{report.objects_missing} objects or uploads have chunks whose last good replica is on the old disk"
+    objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
+    return f"{objects} chunks whose last good replica is on the old disk"
 
 
 def _risk(report: Report, name: str, old: Disk, folder: str) -> Risk | None:

@@ -89,7 +89,7 @@ def _disks_needed(own: Sequence[Disk], staying: Sequence[Disk], copies: int) -> 
     if Zones.of(standard).count < ZONES_MIN <= Zones.of([*standard, *own]).count:
         return f"fewer than {ZONES_MIN} zones would remain, so a write could be lost with one of them"
     if len(standard) < copies:
-        return f"only {len(standard)} disks would remain, and a bucket has {copies} copies"
+        return f"only {plural(len(standard), 'disk')} would remain, and a bucket has {copies} copies"
     return None
 
 
@@ -120,5 +120,5 @@ def _members_needed(members: Sequence[MemberPlace], successors: Mapping[str, Tcp
     before = [member for member in members if not member.joining]
     after = sum(member.name not in successors or successors[member.name] is not None for member in before)
     if after < min(len(before), _MEMBERS_MIN):
-        return f"only {after} members would keep the metadata, because no running host is free to take one"
+        return f"only {plural(after, 'member')} would keep the metadata, because no running host is free to take one"
     return None

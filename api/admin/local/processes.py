@@ -141,7 +141,7 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     if any(member.name == name for member in facts.members):
         counted = [member for member in facts.members if not member.joining]
         left, needed = sum(map(stays, counted)), len(counted) // 2 + 1
-        text = f"without {name}, {left} of {len(counted)} members would be up, and writes need {needed}"
+        text = f"without {name}, {left} of {plural(len(counted), 'member')} would be up, and writes need {needed}"
         return text if left < needed else None
     own = next((chunkd for chunkd in facts.chunkds if chunkd.name == name), None)
     if own is None:
@@ -174,7 +174,7 @@ def _unwritable(
         return None
     if len(others) >= scheme.write_quorum:
         return f"without {name}, only disks of the zone {others[0].zone} would {verb}, and writes need two zones"
-    count = f"{len(others)} of {len(facts.chunkds)} chunkds"
+    count = f"{len(others)} of {plural(len(facts.chunkds), 'chunkd')}"
     return f"without {name}, {count} would {verb}, and writes need {scheme.write_quorum}"
 
 

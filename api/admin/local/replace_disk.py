@@ -148,7 +148,11 @@ def _describe(plan: Replacement, config: Config) -> str:
     moved = administer(config, lambda admin: leaving(admin, old))
     text = f"{name} would get a new disk in place of {old.hex()}; {moved.describe(config)}"
     lost = plan.report.objects_missing
-    return f"{text}\nat risk: the last good replicas of {lost} objects or uploads" if lost else text
+    return (
+        f"{text}\nat risk: the last good replicas of {plural(lost, 'object or upload', 'objects or uploads')}"
+        if lost
+        else text
+    )
 
 
 def _prepare(config: Config, node: ChunkdConfig) -> None:

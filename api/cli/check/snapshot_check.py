@@ -65,7 +65,10 @@ def _print(report: Report, *, is_repaired: bool) -> None:
     if report.untold:
         say(f"{plural(report.untold, 'replica is', 'replicas are')} unknown to the metadata; --repair adds them")
     if report.untraced:
-        say(f"{report.untraced} more chunks with too few replicas were not traced to objects")
+        chunks = plural(
+            report.untraced, "more chunk with too few replicas was", "more chunks with too few replicas were"
+        )
+        say(f"{chunks} not traced to objects")
     if report.told:
         say(f"{plural(report.told, 'replica was', 'replicas were')} added to the metadata")
     if report.made:

@@ -22,7 +22,7 @@ from api.importing import run as importing
 from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes, plural
+from cluster.text import counted, human_bytes, plural
 
 
 @click.command("s3")
@@ -140,8 +140,12 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     click.echo(f"{sent}, {report.equal:,} equal already{retagged}, {report.deleted:,} removed")
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
-    others = f", and {count.surplus:,} others; --plan names them, and --delete removes them" if count.surplus else ""
-    click.echo(f"the target has {count.present:,} of the {count.source:,} objects of this cluster{others}")
+    others = (
+        f", and {counted(count.surplus, 'other')}; --plan names them, and --delete removes them"
+        if count.surplus
+        else ""
+    )
+    click.echo(f"the target has {count.present:,} of the {counted(count.source, 'object')} of this cluster{others}")
     print_list("note:", report.differences)
     print_list("left out, or different:", report.not_copied)
     print_names("failed:", report.failed)

@@ -14,7 +14,7 @@ from api.importing.report import Names, Report
 from api.importing.run import BucketPlan, Options, Plan, plan_import, run_import
 from api.importing.source import SourceStore
 from cluster.exit_codes import CommandExit
-from cluster.text import human_bytes
+from cluster.text import counted, human_bytes
 
 _DIFFERENCES = "check these before you switch the applications:"
 
@@ -72,8 +72,8 @@ def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] 
             continue
         there = f"; {each.equal:,} are equal already" if each.equal else ""
         there += f"; {each.altered:,} are copied with differences" if each.altered else ""
-        there += f"; {each.conflicts:,} keys have another object here" if each.conflicts else ""
-        click.echo(f"{shown(each.name)}: {each.objects:,} objects to copy, {human_bytes(each.bytes)}{there}")
+        there += f"; {counted(each.conflicts, 'key has', 'keys have')} another object here" if each.conflicts else ""
+        click.echo(f"{shown(each.name)}: {counted(each.objects, 'object')} to copy, {human_bytes(each.bytes)}{there}")
     left_out = [text for each in plan.buckets for text in each.not_supported]
     print_list("not supported by this cluster, or not shown by the source:", left_out)
     print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
@@ -124,22 +124,27 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
     retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
-    copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
+    copied = f"{counted(report.copied, 'object')} copied ({human_bytes(report.copied_bytes)})"
     click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
     count = report.count
-    others = f", and {count.surplus:,} others" if count.surplus else ""
-    click.echo(f"this cluster has {count.present:,} of the {count.source:,} objects that the source lists{others}")
+    others = f", and {counted(count.surplus, 'other')}" if count.surplus else ""
+    click.echo(
+        f"this cluster has {count.present:,} of the {counted(count.source, 'object')} that the source lists{others}"
+    )
     if report.is_partial:
         click.echo("the copy may be incomplete, because the source does not list everything")
     if report.read_twice:
+        some_copies = counted(report.read_twice, "copy was", "copies were")
         click.echo(
-            f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
+            f"{some_copies} only compared with a second reading, because their ETags cannot be "
             "computed; that does not find damage on the disks of the source"
         )
     if report.uncompared:
-        click.echo(f"the tags of {report.uncompared:,} earlier copies were not compared; --tags does that")
+        some_copies = counted(report.uncompared, "earlier copy", "earlier copies")
+        click.echo(f"the tags of {some_copies} were not compared; --tags does that")
     if report.outdated:
-        click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
+        copies = counted(report.outdated, "copy is of an object", "copies are of objects")
+        click.echo(f"{copies} deleted at the source since; --follow deletes them too")
     print_list("not copied with them:", report.not_copied)
     print_list(_DIFFERENCES, report.differences)
     print_names("failed:", report.failed)

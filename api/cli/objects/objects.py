@@ -33,7 +33,7 @@ from api.client.value_warnings import target_warning
 from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
-from cluster.text import human_bytes
+from cluster.text import human_bytes, plural
 
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """Errors that concern one file. After others, such as a full disk, the next file would fail too."""
@@ -146,7 +146,7 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
     for each in made:
         line = f"stored {shown(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
         if "parts" in each:
-            line += f" in {each['parts']} parts"
+            line += f" in {plural(each['parts'], 'part')}"
             line += f", {each['resumed_parts']} of them before" if each["resumed_parts"] else ""
         yield line
 
@@ -380,7 +380,7 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: N
     if as_json:
         print_json({"removed": removed})
     elif recursive:
-        say(f"removed {len(removed)} objects")
+        say(f"removed {plural(len(removed), 'object')}")
 
 
 @click.command()

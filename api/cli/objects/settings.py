@@ -23,7 +23,7 @@ from api.client.names import Name
 from api.client.presigned import presigned_link
 from api.client.progress import shown
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.text import decode_json, in_utf_8
+from cluster.text import decode_json, in_utf_8, plural
 
 _version = version_option("Of this version, not the current one.")
 
@@ -75,7 +75,9 @@ def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: Nam
         ET.SubElement(element, "Value").text = value
     _request(find(*cluster), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
     given = {key: value for key, _, value in pairs}
-    print_json({"name": name, "tags": given}) if as_json else click.echo(f"set {len(pairs)} tags of {shown(name)}")
+    print_json({"name": name, "tags": given}) if as_json else click.echo(
+        f"set {plural(len(pairs), 'tag')} of {shown(name)}"
+    )
 
 
 @tag.command("remove")

@@ -59,6 +59,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restored
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
+from cluster.text import plural
 from metaraft.members.resize import next_name
 from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.calls import MetaCalls
@@ -128,7 +129,7 @@ class Invitation:
         """Say how many hosts have joined, and which hosts have begun but not finished."""
         begun = sorted(self._places.keys() - self._joined)
         unfinished = f"; {', '.join(begun)} can complete it by the same command" if begun else ""
-        return f"{len(self._joined)} of {self._hosts} hosts have joined{unfinished}"
+        return f"{len(self._joined)} of {plural(self._hosts, 'host has', 'hosts have')} joined{unfinished}"
 
     async def respond(self, request: Request) -> Response:
         """Raises Refused and Unavailable."""
@@ -159,9 +160,10 @@ class Invitation:
             )
         if place is None and len(self._places.keys() | self._joined) >= self._hosts:
             others = ", ".join(sorted(self._places.keys() | self._joined))
+            hosts = plural(self._hosts, "host, which is", "hosts, which are")
             raise Refused(
                 "InvitationUsed",
-                f"the invitation was for {self._hosts} hosts, which are joining: {others}. Invite again",
+                f"the invitation was for {hosts} joining: {others}. Invite again",
             )
         await require_reachable(join)
         members = await read_members(self._meta, self._config)

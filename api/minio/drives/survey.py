@@ -26,6 +26,7 @@ from api.minio.users.plan import UserPlan
 from api.operations.names import invalid_bucket
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
+from cluster.text import counted
 
 _OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
 """The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed.
@@ -45,11 +46,15 @@ class BucketSurvey:
 
 @dataclass(slots=True)
 class Survey:
-    """All sizes are what clients get.
+    """What a walk over MinIO's files has found. A version's size is the number of bytes that a client downloads.
 
-    `small_bytes` are in versions under 1 MiB, and `inline_bytes` in versions of up to 4 KiB. The larger versions have
-    `large_parts`. `saved_bytes` is what MinIO's compression saves on versions that are not encrypted. `largest_key` has
-    the bytes of all versions of a key. A move frees `freed_small` and `freed_large` bytes on all drives together.
+    * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never codes.
+    * `inline_bytes` is the part of `small_bytes` in versions of up to 4 KiB, which Trilith stores in its metadata.
+    * `large_parts` counts the parts of the versions of 1 MiB or more.
+    * `saved_bytes` is the space that MinIO's compression saves on versions that are not encrypted.
+    * `largest_key` is the largest total size of the versions of one key.
+    * `freed_small` and `freed_large` are the bytes that a move frees on all drives together, when it removes MinIO's
+      files of the small and of the large versions.
 
     `unverified` counts the plain files that nothing can verify. `losses` cannot be carried over, and `notes` name the
     other differences. `headers_left_out` has an object for each header that copies lack.
@@ -175,7 +180,7 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
             count, example = ignored.get(key.ignored, (0, key.name))
             ignored[key.ignored] = count + 1, example
     for what, (count, example) in ignored.items():
-        more = f" and {count - 1:,} more places" if count > 1 else ""
+        more = f" and {counted(count - 1, 'more place')}" if count > 1 else ""
         found.notes.append(f"{name}: {what}, which MinIO does not serve either, at {example}{more}")
 
 

@@ -13,6 +13,7 @@ from api.minio.drives.users import plan_users
 from api.minio.drives.volume import Volume
 from api.minio.users.creation import Creation
 from cluster.errors import Refused, suppress_refused
+from cluster.text import counted
 
 
 class Outcome(NamedTuple):
@@ -53,7 +54,9 @@ def import_surveyed(
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
     run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
     if not report.is_complete and not report.failed.count + report.conflicts.count:
-        losses["the final count"] = f"this cluster has {report.count.present:,} of {report.count.source:,} objects"
+        losses["the final count"] = (
+            f"this cluster has {report.count.present:,} of {counted(report.count.source, 'object')}"
+        )
     for what, reason in losses.items():
         report.add_failed(what, reason)
     report.settings += notes

@@ -17,6 +17,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.tasks import open_calls
+from cluster.text import counted
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
@@ -79,7 +80,8 @@ async def _make_whole(admin: Admin, places: set[Place], working_drives: int) -> 
             await repair.restore(short, admin.nodes.up())
         await trio.sleep(_PAUSE_S * 2**number)
     down = "".join(f"; {name} does not respond" for name in admin.nodes.not_up())
-    message = f"{len(places):,} new chunks lack a replica or fragment{down}. MinIO's files of those objects are kept"
+    chunks = counted(len(places), "new chunk lacks", "new chunks lack")
+    message = f"{chunks} a replica or fragment{down}. MinIO's files of those objects are kept"
     raise Unavailable("NotRedundant", message)
 
 

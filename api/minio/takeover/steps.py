@@ -94,7 +94,7 @@ from cluster.local.takeover import (
     stamps_of,
 )
 from cluster.ports import join_listen
-from cluster.text import human_bytes, plural
+from cluster.text import counted, human_bytes, plural
 
 _NAMES_MAX = 5  # in the configuration, for the status
 _LINE_S = 10.0
@@ -262,7 +262,7 @@ class Takeover:
                     said_at = time.monotonic()
                     say(f"{'moving' if self._move else 'copying'}: {line}")
 
-        show(f"0 of {found.objects:,} objects")
+        show(f"0 of {counted(found.objects, 'object')}")
         store_targets(self._findings.targets, config, endpoints)
         access, operator = local(config, endpoints.object), local(config, endpoints.operator)
         options = Options(record=Path(config.home, RECORD_NAME), small_jobs=JOBS_MAX, mover=self._move)
@@ -292,7 +292,8 @@ class Takeover:
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
         notes += [
-            f"{what} ({count:,} objects that an earlier start has moved)" for what, count in self._earlier.lost.items()
+            f"{what} ({counted(count, 'object')} that an earlier start has moved)"
+            for what, count in self._earlier.lost.items()
         ]
         if outcome.unverified:
             notes.append(f"no ETag or checksum verifies the whole content of {plural(outcome.unverified, 'version')}")

@@ -84,7 +84,7 @@ def test_each_object_is_verified(target: Access) -> None:
         found = json.loads(done.stdout)
         assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
         assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
-        assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 objects)"])
+        assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 object)"])
         assert found["read_twice"] == 2
         stored = {key: versions[0] for key, versions in keys(client, "odd")}
         assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
@@ -155,4 +155,4 @@ async def test_below_level_3_an_encrypted_object_is_stored_plain_and_reported() 
     async with running_cluster(level=2) as cluster, served(cluster) as target:
         with odd_source({"x": Stored(b"x", md5(b"x"), {SSE: "AES256"})}) as source:
             found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
-        assert (found["copied"], found["not_copied"][1]) == (1, "server-side encryption of objects (1 objects)")
+        assert (found["copied"], found["not_copied"][1]) == (1, "server-side encryption of objects (1 object)")

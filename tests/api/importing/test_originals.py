@@ -111,7 +111,7 @@ def test_an_import_with_new_ids_continues_and_names_its_earlier_copies(old, new,
     put(old, "box", "a", b"2")
     report = run()
     assert (report.is_complete, report.copied, report.equal) == (True, 1, 0)
-    assert report.not_copied == [f"{NEW_IDS} (1 objects)"]
+    assert report.not_copied == [f"{NEW_IDS} (1 object)"]
     assert versions_of(new, "box", "a")[1:] == versions_of(old, "box", "a")[1:]
 
 

@@ -85,7 +85,7 @@ def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lo
     put(old, "history", "a", b"new")
     client_of_target = tuple(keys(new, "history"))
     shutil.rmtree(tmp_path / "trilith")
-    assert run(source, target, "history").output.startswith("1 objects copied (3 B), 11 equal already")
+    assert run(source, target, "history").output.startswith("1 object copied (3 B), 11 equal already")
     assert list(content(new, "history")) == list(content(old, "history"))
     assert client_of_target[1:] == tuple(keys(new, "history"))[1:]
     set_versioning(old, "history", "Suspended")

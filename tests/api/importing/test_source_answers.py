@@ -298,7 +298,7 @@ def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(her
     with odd_source(objects) as source:
         found = imported(source, here, exit_code=8)
         assert (set(found["errors"]), found["read_twice"]) == ({"odd/damaged", "odd/wrong ranges"}, 0)
-        assert "ETags of objects (1 objects)" in found["not_copied"]
+        assert "ETags of objects (1 object)" in found["not_copied"]
         assert bodies(here) == {"good": b"".join(parts)}
         assert b"<Upload>" not in here.call("GET", "/odd", query={"uploads": ""}).body()
         assert imported(source, here, exit_code=8)["altered"] == 1
@@ -322,7 +322,7 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
     named = ["odd: grants to single users in its access control list: FULL_CONTROL for bob"]
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         assert imported(source, here, "--plan")["buckets"][0]["not_supported"] == named
-        assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 objects)"]
+        assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 object)"]
     with here.rest() as rest:
         assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()
 

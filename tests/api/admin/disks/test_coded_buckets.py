@@ -64,7 +64,7 @@ async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_pat
             made.refuse_risk()
             await apply_removal(admin_of(o), made, lose_chunks=False)
         await stop_daemon(o, 2)
-        with pytest.raises(Refused, match="1 objects or uploads have chunks"):
+        with pytest.raises(Refused, match="1 object or upload has chunks"):
             (await removal(o, 2)).refuse_risk()
         await c.commit(RemoveDisk(c.ids[2]))
         assert await restore_if_needed(admin_of(o).meta, [c.ids[2]]) == c.ids[2]

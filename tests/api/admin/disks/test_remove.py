@@ -48,9 +48,7 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         assert "until a disk is added: 2 other disks take chunks" in made.warnings[0]
         await leave_on(o, 0, chunk)
         made = await removal(o)
-        with pytest.raises(
-            Refused, match="1 objects or uploads have chunks whose last good replica is on n1"
-        ) as raised:
+        with pytest.raises(Refused, match="1 object or upload has chunks whose last good replica is on n1") as raised:
             await apply_removal(admin_of(o), made)
         assert raised.value.code == "LastCopies"
         await apply_removal(admin_of(o), made, lose_chunks=True)
@@ -144,7 +142,7 @@ async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> Non
         await stop_daemon(o, 3)
         assert await why("n1") is None
         await stop_daemon(o, 2)
-        assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 others work: n3, n4 take no chunks"
+        assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 other works: n3, n4 take no chunks"
         assert await why("n3") is None
 
 

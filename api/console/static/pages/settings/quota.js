@@ -4,7 +4,7 @@ import { html, useState } from "../../vendor/preact.js";
 import { call } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
 import { Waiting, useLoaded } from "../../parts/fields.js";
-import { size } from "../../parts/format.js";
+import { plural, size } from "../../parts/format.js";
 import { notify } from "../../parts/notices.js";
 
 const GIB = 2 ** 30;
@@ -16,7 +16,7 @@ function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objec
   const uploads = inUploads ? `, of which ${size(inUploads)} in unfinished uploads` : "";
   return html`
     ${bytesMax && html`<${Used} text=${`${size(bytes)} of ${size(bytesMax)}${where}${uploads}`} used=${bytes} most=${bytesMax} />`}
-    ${objectsMax && html`<${Used} text=${`${objects.toLocaleString()} of ${objectsMax.toLocaleString()} objects${where}`} used=${objects} most=${objectsMax} />`}
+    ${objectsMax && html`<${Used} text=${`${objects.toLocaleString()} of ${plural(objectsMax, "object")}${where}`} used=${objects} most=${objectsMax} />`}
   `;
 }
 
