@@ -36,6 +36,7 @@ class HealthReports:
         self._slot = slot
         self._limits = limits
         self._reports: dict[tuple[int, str], tuple[float, MemberReport, int]] = {}
+        self._skews_ms: dict[int, int] = {}  # by slot, in its last report
         self.refusal: Unavailable | None = None
         """Why growing commands are refused, or None."""
         self.refusal_of_all: Unavailable | None = None
@@ -59,7 +60,11 @@ class HealthReports:
 
     def add(self, slot: int, report: MemberReport, now: float, wall_ms: int) -> None:
         """A report from a slot arrived, at `wall_ms` by the local clock."""
-        self._reports[slot, report.incarnation] = now, report, report.wall_ms - wall_ms
+        key, skew_ms = (slot, report.incarnation), report.wall_ms - wall_ms
+        # A report that has waited during a pause of this host looks like a late clock. So a late clock counts only
+        # from its second report on.
+        before_ms, self._skews_ms[slot] = self._skews_ms.get(slot, skew_ms), skew_ms
+        self._reports[key] = now, report, max(skew_ms, min(before_ms, 0))
 
     def weigh(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
         """Evaluate again, with this member's own report and the slot assignments in force."""

@@ -137,3 +137,9 @@ def test_a_leader_with_a_backlog_hands_over_to_a_member_without_one():
     assert reports.take_successor({2: 0, 3: 5}, 0.0) is None
     reports.weigh(behind(report("1.1")), SEATS, 0.0)
     assert reports.take_successor({2: 0, 3: 5}, 0.0) == 3
+
+
+def test_one_report_that_has_waited_is_no_late_clock() -> None:
+    timely, late, other = report("2.1"), report("2.1", wall_ms=-40_000), report("3.1")
+    assert weighed(timely, other, late).skew_ms == 0
+    assert weighed(timely, other, late, other, late).skew_ms == -40_000
