@@ -35,3 +35,5 @@ def notify_a_target(visitor: Visitor) -> None:
         visitor.finish("Skip an event", "Skip")
         visitor.page.locator("td[data-name=Missed]", has_text="1").wait_for()
         visitor.audit()
+        visitor.press("default", "link")
+        visitor.see("Created, Deleted, Expired in <b>*")

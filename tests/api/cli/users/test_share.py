@@ -90,6 +90,8 @@ async def test_long_links_and_public_folders_are_made_listed_and_ended() -> None
         folder = json.loads((await trilith("share", "default/a/", "--json")).stdout)
         long = (await trilith("share", "default/a/b/c", "--expires", "never")).stdout.strip()
         assert "with a slash" in (await trilith("share", "default/a", "--expires", "30d", code=3)).stderr
+        assert "default/typo/ has no objects yet" in (await trilith("share", "default/typo/")).stderr
+        assert "no objects" not in (await trilith("share", "default/a/")).stderr
         public = (await trilith("share", "default/a/", "--public")).stdout.strip()
         assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 200, 200]
         listed = (await trilith("share", "default", "--list")).stdout
