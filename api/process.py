@@ -205,6 +205,7 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
 
         services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
     services.start_soon(apps.limit_requests)
+    services.start_soon(_close_unused_ports)
 
 
 async def _note_healthy(apps: Apps) -> None:
@@ -215,6 +216,11 @@ async def _note_healthy(apps: Apps) -> None:
         await trio.sleep(STEADY_S)
         if not closed_port(workers):
             workers.phase = "serving"
+
+
+async def _close_unused_ports() -> None:
+    """Close the ports from before a restart that this process has not opened again. That needs no quorum."""
+    await trio.sleep(STEADY_S)  # the ports for other machines open meanwhile
     close_unused()
 
 

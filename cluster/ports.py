@@ -25,6 +25,12 @@ _LOCAL_ROUTE = re.compile(r"(\S+)\n +/32 host LOCAL")
 _LOWEST = 10_240
 _TRIES = 2_000
 
+BACKLOG = 1024
+"""The most connections that wait in the queue of an HTTP port."""
+
+KEPT_PORTS_VARIABLE = "TRILITH_KEPT_PORTS"
+"""Gives an API process the listening sockets that it inherits: a JSON object with a descriptor for each address."""
+
 HOST_PORT = 9010
 HOST_PORTS = 70
 """Nodes of a cluster on several hosts listen on the ports from 9010 to 9079, so that firewalls can be set up."""
@@ -151,32 +157,63 @@ def listens_on_all_addresses(port: int) -> bool:
     return False
 
 
+class EarlyPort:
+    """An object port that listens from the beginning of a start, until the first API process takes its socket.
+
+    Connections wait in the socket's queue meanwhile. So a health check that gives up after three refused connections
+    does not fail a start that takes some seconds. `listen` is empty unless this process has the socket.
+    """
+
+    def __init__(self, host: str = "", port: int = 0) -> None:
+        """Listen if that is possible. `reserved_ports` later reports why it is not."""
+        self.listen, self.socket = "", None
+        if port and _bind_error(host, port) is None:
+            self.socket, address = socket_for(host, port)
+            try:
+                for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
+                    self.socket.setsockopt(socket.SOL_SOCKET, option, 1)
+                self.socket.bind(address)
+                self.socket.listen(BACKLOG)
+                self.listen = join_listen(host, port)
+            except OSError:
+                self.close()
+
+    def close(self) -> None:
+        """Close this process's descriptor of the socket."""
+        if self.socket is not None:
+            self.socket.close()
+        self.listen, self.socket = "", None
+
+
 @contextlib.contextmanager
-def reserved_ports(apis: Sequence[ApiConfig]) -> Iterator[dict[str, tuple[str, str]]]:
+def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) -> Iterator[dict[str, tuple[str, str]]]:
     """Actual `host:port` of each API's object and operator listener, reserved until the context is left.
 
     Port 0 becomes a free one. A socket that is bound (SO_REUSEPORT) but does not listen gets no connections, and keeps
-    the port reserved while the API restarts. Processes with the same configured address share the port.
+    the port reserved while the API restarts. Processes with the same configured address share the port. The
+    `early` port is closed unless it is the object port of the first API.
     Raises Refused (InsecureListen, BadAddress, PortInUse, CannotListen).
     """
     for api in apis:
         for listen in (api.object_listen, api.operator_listen):
             check_exposure(api, listen)
+    if early is not None and early.listen not in [api.object_listen for api in apis[:1]]:
+        early.close()
     with contextlib.ExitStack() as stack:
 
         @functools.cache
-        def reserve(_purpose: str, listen: str) -> str:
-            return _hold(listen, stack)
+        def reserve(purpose: str, listen: str) -> str:
+            return _hold(listen, stack, is_own=purpose == "object" and early is not None and listen == early.listen)
 
         yield {
             api.name: (reserve("object", api.object_listen), reserve("operator", api.operator_listen)) for api in apis
         }
 
 
-def _hold(listen: str, stack: contextlib.ExitStack) -> str:
+def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     host, port = parse_listen(listen)
     try:
-        if port != 0 and (error := _bind_error(host, port)):  # another listener, which would share the port
+        if port and not is_own and (error := _bind_error(host, port)):  # another listener would share the port
             raise error
         held, address = socket_for(host, port)
         stack.enter_context(held)

@@ -27,6 +27,7 @@ from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
 from cluster.process import leaves, notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
+from cluster.work_folder import server_folders
 from metaraft.backup.restore import prepare_from
 from metaraft.mending.start import is_lone, mended_files, note_start, note_stop, request_mending
 from metaraft.raft.log import LostEntries
@@ -81,7 +82,7 @@ def main() -> int:
             use_one_heap()
             return _serve(config, node)
     except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
-        return _explain(error, options.node, is_alone=config is not None and is_lone(config))
+        return _explain(error, options.node, config)
     return RoleExit.DONE
 
 
@@ -125,7 +126,7 @@ def _restarts_to_mend(config: Config, node: MemberConfig, damage: str) -> bool:
 def _start(config: Config, node: MemberConfig) -> int:
     folder = config.path(node.directory)
     checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
-    advice = _start_again(node.name, is_alone=is_lone(config))
+    advice = _start_again(node.name, config)
     with failing_disk():
         code = check_last_crash(folder, store_directory(config, node), checking, advice)
     if code == RoleExit.DISK and _restarts_to_mend(config, node, "its process has crashed"):
@@ -142,7 +143,7 @@ def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
         raise Refused(
             "ClusterExists",
             f"the cluster of {made} exists, and so do its members. If {node.name} is lost: "
-            + _remedy(node.name, is_alone=is_lone(config)),
+            + _remedy(node.name, config),
         )
     if snapshot is None:
         prepare(config, node)
@@ -202,11 +203,11 @@ async def run(node: MemberConfig, config: Config) -> None:
     note_stop(folder, last_index=synced, applied=store.applied, used_bytes=store.used_bytes)
 
 
-def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
+def _explain(error: Exception, name: str, config: Config | None) -> int:
     """Log why the process ends and what the operator must do; return the exit code."""
     errors = list(leaves(error))
     reason = "; ".join(map(str, errors))
-    replace = _remedy(name, is_alone=is_alone)
+    replace, is_alone = _remedy(name, config), config is not None and is_lone(config)
     untrusted = (
         "This member must not vote or serve with what it has: keep its folder for inspection, check the disk, then "
         + replace
@@ -235,9 +236,7 @@ def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
         return RoleExit.INTERNAL
     if has(DiskFailed):
         corrupt = any(isinstance(one.__cause__, Corrupt) for one in errors)
-        _log.critical(
-            "disk_failed", reason=f"{reason}. {untrusted if corrupt else _start_again(name, is_alone=is_alone)}"
-        )
+        _log.critical("disk_failed", reason=f"{reason}. {untrusted if corrupt else _start_again(name, config)}")
         return RoleExit.DISK
     if all(isinstance(one, RestartToInstall) for one in errors):
         _log.info("ending", reason=str(errors[0]))
@@ -260,13 +259,26 @@ def _explain(error: Exception, name: str, *, is_alone: bool) -> int:
     return RoleExit.INTERNAL
 
 
-def _remedy(name: str, *, is_alone: bool) -> str:
+def _is_replaced_by_server(config: Config | None) -> bool:
+    """Whether this is one of several members of a server with several folders (`api.host.folders.monitor`)."""
+    return config is not None and not is_lone(config) and len(server_folders(config.base)) > 1
+
+
+def _remedy(name: str, config: Config | None) -> str:
     """What brings back a member whose files are useless."""
-    return "`trilith recover DIRECTORY` saves what is left" if is_alone else f"`trilith member replace {name}`"
+    if config is not None and is_lone(config):
+        return "`trilith recover DIRECTORY` saves what is left"
+    return (
+        "wait until the server has replaced it"
+        if _is_replaced_by_server(config)
+        else f"`trilith member replace {name}`"
+    )
 
 
-def _start_again(name: str, *, is_alone: bool) -> str:
-    return f"Check the disk and start {name} again; if it cannot be trusted, {_remedy(name, is_alone=is_alone)}"
+def _start_again(name: str, config: Config | None) -> str:
+    if _is_replaced_by_server(config):
+        return f"The server starts {name} again, or replaces it, once its drive works"
+    return f"Check the disk and start {name} again; if it cannot be trusted, {_remedy(name, config)}"
 
 
 if __name__ == "__main__":

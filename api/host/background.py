@@ -6,7 +6,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from copy import replace
 from pathlib import Path
 from typing import IO
@@ -28,11 +28,13 @@ from cluster.local.address import own_servers
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.exits import ends_within
 from cluster.local.hosts import is_open_to_hosts, own_host, read_change
+from cluster.local.listed_hosts import AUTOJOIN_FILE
 from cluster.local.public import advice_for, has_authority
+from cluster.local.role_logs import last_entry
 from cluster.local.shown_log import DETACHED_VARIABLE
-from cluster.local.supervisor import PID_FILE, RUN_NAME, already_running
-from cluster.process import find_process, read_pid
-from cluster.work_folder import is_supervised, live_folder
+from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running
+from cluster.process import OtherProcess, find_process, read_pid
+from cluster.work_folder import home_of, is_supervised, live_folder
 
 _STATUS_S = 10.0  # how long `down` waits for the status (chosen)
 _NOT_KNOWN = "it is not known whether the cluster can spare this host"
@@ -148,18 +150,40 @@ def warning_before_stop(folder: Path) -> str:
 
 def stop_cluster(folder: Path) -> str:
     """End the supervisor of a folder, and wait for it. Returns a sentence that says what has ended, which is empty if
-    no supervisor runs. Raises Unavailable (StillRunning) if the supervisor does not end, or cannot be reached."""
-    if (supervisor := find_process(_awaited_pid_file(folder))) is None:
+    no supervisor runs. Prints a warning for each role that did not stop in order. Raises Unavailable (StillRunning) if
+    the supervisor does not end, or cannot be reached."""
+    if (supervisor := find_process(pid_file := _awaited_pid_file(folder))) is None:
         return ""
-    timeout_s = 3 * _shutdown_s(folder) + 10
-    supervisor.send_signal(signal.SIGTERM)
-    if not trio.run(ends_within, supervisor, timeout_s):
-        raise Unavailable(
-            "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
-        )
+    timeout_s, autojoin = 3 * _shutdown_s(folder) + 10, _find_autojoin(folder)
+    with _forced_stops(logs := Path(home_of(str(pid_file.parent.parent)), RUN_NAME)) as forced:
+        supervisor.send_signal(signal.SIGTERM)
+        for name, process in (("the supervisor", supervisor), ("`trilith autojoin`", autojoin)):
+            if process is not None and not trio.run(ends_within, process, timeout_s):
+                raise Unavailable("StillRunning", f"{name} has not ended after {timeout_s:.0f} s; see {logs}")
+    for name in forced:
+        say(f"warning: {name} did not stop in order, and was ended by force; see {logs / name}.log")
     if _is_for_hosts(folder):
         return f"the nodes of this host in {folder} have ended; other hosts are not stopped"
     return f"the cluster in {folder} has ended"
+
+
+def _find_autojoin(folder: Path) -> OtherProcess | None:
+    with contextlib.suppress(OSError):  # the drive has failed
+        return find_process(folder / RUN_NAME / AUTOJOIN_FILE)
+    return None
+
+
+@contextlib.contextmanager
+def _forced_stops(logs: Path) -> Iterator[list[str]]:
+    """Yield a list that gets the roles which have not stopped in order during the context. The supervisor's log names
+    them, so the list stays empty if the drive of that log takes no writes."""
+    names, size = list[str](), 0
+    with contextlib.suppress(OSError):
+        size = (logs / LOG_FILE).stat().st_size
+    yield names
+    with contextlib.suppress(OSError), (logs / LOG_FILE).open("rb") as log:
+        log.seek(size)
+        names += [str(one["node"]) for one in map(last_entry, log) if one.get("event") == STOP_FORCED]
 
 
 def _awaited_pid_file(folder: Path) -> Path:

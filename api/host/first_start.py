@@ -12,11 +12,12 @@ from urllib.parse import urlsplit
 
 from api.host.spec import HostSpec
 from cluster.config import Config
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import ACCESS_KEY, Credentials
 from cluster.local.api_processes import note_automatic
 from cluster.local.create import create
 from cluster.local.endpoints import read_endpoints
+from cluster.local.hosts import is_open_to_hosts
 from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, has_authority, key_pin, names_of
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME, locked
@@ -86,7 +87,19 @@ def public_endpoint(config: Config, host: str) -> str:
     """The HTTPS URL of the host with this address. It is empty unless `s3.public_listen` is set."""
     if not config.api or not config.s3.public_listen:
         return ""
-    return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+    return f"https://{join_listen(host, _object_port(config))}"
+
+
+def _object_port(config: Config) -> int:
+    """The port of the running host, which an option of its start may have chosen. Otherwise the configured port."""
+    with suppress(TrilithError, OSError):
+        return urlsplit(read_endpoints(Path(config.base)).object).port or 0
+    return parse_listen(config.api[0].object_listen)[1]
+
+
+def is_private_server(config: Config) -> bool:
+    """Whether `trilith server` runs on one machine, and its `--address` is not known to name all addresses."""
+    return config.is_server and not is_open_to_hosts(config) and not listens_on_all_addresses(_object_port(config))
 
 
 def https_settings(config: Config, host: str) -> dict[str, object]:
@@ -103,10 +116,9 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
 def plain_port_warning(config: Config) -> str:
     """A warning if HTTPS is turned on while `trilith server` serves plain HTTP to other machines, or else the empty
     string. `config` is the configuration before that change."""
-    if config.is_server and not config.s3.public_listen:
-        for api in config.api:
-            if not api.tls_cert and listens_on_all_addresses(parse_listen(api.object_listen)[1]):
-                return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"
+    is_plain = not config.s3.public_listen and any(not api.tls_cert for api in config.api)
+    if config.is_server and is_plain and listens_on_all_addresses(_object_port(config)):
+        return "warning: this host serves plain HTTP until you restart it; other machines then need HTTPS"
     return ""
 
 

@@ -213,7 +213,7 @@ async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, s
     logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
 
     async def take_steps(found: Missing | None) -> None:
-        while steps and (found is None or (found.serves and not found.cluster)):
+        while steps and (found is None or (found.serves and found.cluster in ("", readiness.JOINING))):
             await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
 
     if steps:

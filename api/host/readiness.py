@@ -1,7 +1,7 @@
 """Decides whether a host that has started is ready, and otherwise what is missing.
 
 A host serves if its API reaches a leader and a disk. It is ready if the cluster also accepts writes, and all processes
-of this host work. Nodes of other hosts may be down.
+of this host work. Nodes of other hosts may be down, but no host is ready while the cluster waits for a host to join.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,6 +18,8 @@ type Facts = dict[str, Any]
 """The response to `GET /status`."""
 
 _UNREGISTERED = "disks and the default bucket are not registered yet"
+JOINING = "not all hosts have joined yet; `trilith status` names them"
+_FORK = "has run on its own"
 _UNWRITABLE = ("DriveReadOnly", "DriveHangs")
 _SMALL_BYTES = 32 * MIB  # chosen: a mirror of this size takes a few seconds
 _UNUSABLE = ("failed", "read_only", "new_disk")
@@ -79,12 +81,14 @@ def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Mi
         for one in facts.get("findings", ()):
             if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
                 cluster += f"\n  {one['text']}: `{one['command']}`"
+            elif one["subject"] == "members" and _FORK in one["text"]:
+                cluster += f"\n  {one['text']}" + f": `{one['command']}`" * bool(one["command"])
     elif facts["state"] == "unavailable":
         cluster = facts["reasons"][0]
     else:
         cluster = "" if facts["ready"] or others else _UNREGISTERED
     if not nodes and not cluster:
-        return None
+        return Missing(True, {}, JOINING, waits_for_hosts=True) if _awaits_joins(facts) else None
     reads = any(map(_is_read, facts["chunkds"]))
     serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
     return Missing(serves, nodes, cluster, _is_forming(facts) or (bool(others) and not (serves and all(others))))
@@ -100,6 +104,8 @@ def exit_code(found: Missing | None) -> CommandExit:
 def describe(found: Missing) -> str:
     """A heading, and a line for each missing thing. Scripts look for the word "ready", so the heading avoids it."""
     heading = "Trilith serves, but something is missing:" if found.serves else "Trilith runs, but does not serve yet:"
+    if found.serves and found.waits_for_hosts and not found.nodes:
+        heading = "Trilith runs, and waits for other hosts:"
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
 
 
@@ -120,6 +126,13 @@ def _is_read(disk: Facts) -> bool:
 def _is_forming(facts: Facts) -> bool:
     """Whether the cluster has fewer disks than replicas, as it has until further hosts join the first."""
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
+
+
+def _awaits_joins(facts: Facts) -> bool:
+    """Whether a host is joining, or is in the list of `autojoin` and has yet to join. Of the other findings about
+    hosts, only that of a host that is down can be `passing`, and it has a `cause`."""
+    findings = facts.get("findings", ())
+    return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)
 
 
 def _up(facts: Facts) -> dict[str, bool]:

@@ -47,21 +47,27 @@ from cluster.local.takeover import refuse_unchecked_takeover, refuse_unfinished_
 from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, rest_bytes, shortage
-from cluster.ports import join_listen, parse_listen, reserved_ports
+from cluster.ports import EarlyPort, join_listen, parse_listen, reserved_ports
 from cluster.process import EXTRAS_VARIABLE, leaves
 from cluster.work_folder import is_work_folder
 
 
-def run(spec: HostSpec, steps: Sequence[foreground.Step] = (), folders: FolderSet | None = None) -> foreground.Next:
+def run(
+    spec: HostSpec,
+    steps: Sequence[foreground.Step] = (),
+    folders: FolderSet | None = None,
+    early: EarlyPort | None = None,
+) -> foreground.Next:
     """Run a host until a signal, and create its cluster first if there is none.
 
     The `steps` run as soon as the cluster takes writes. A caller that has prepared the host's files passes its open
-    `folders`. Raises Refused if the folders or the spec forbid the start, and Unavailable if the host cannot serve.
+    `folders`, and one that has opened the object port passes it as `early`. Raises Refused if the folders or the spec
+    forbid the start, and Unavailable if the host cannot serve.
     """
     if spec.apply_file:
         steps = [*steps, partial(apply_at_start, spec.apply_file)]
     with open_folders(spec) if folders is None else contextlib.nullcontext(folders) as opened:
-        return _run_with_restarts(spec, opened, steps)
+        return _run_with_restarts(spec, opened, steps, early or EarlyPort())
 
 
 @contextlib.contextmanager
@@ -102,11 +108,13 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
 
 
 @restarting_if_replaced()
-def _run_with_restarts(spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step]) -> foreground.Next:
+def _run_with_restarts(
+    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort
+) -> foreground.Next:
     """Run the roles, and run them again when the host gets another address or must move to a work folder."""
     is_first = True
     try:
-        while (then := _run_roles(spec, folders, steps, forks=is_first)) == "restart":
+        while (then := _run_roles(spec, folders, steps, early, forks=is_first)) == "restart":
             is_first, spec = False, replace(spec, root_key_file=None)  # the file may have been deleted since
             folders.refresh()
             if not is_work_folder(folders.base) and not folders.can_run_in_place():
@@ -130,7 +138,9 @@ def _stop_requested_work(folder: Path) -> None:
             RequestedWork(load(folder / FILE_NAME), kind).stop()
 
 
-def _run_roles(spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], *, forks: bool) -> foreground.Next:
+def _run_roles(
+    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort, *, forks: bool
+) -> foreground.Next:
     """Start the roles of this host once, and supervise them. With `forks`, they start as forks of this process."""
     folder = folders.base
     if change := pending_change(stored := load(folder / FILE_NAME)):
@@ -155,12 +165,13 @@ def _run_roles(spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.St
     known_clusters.remember(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
         say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
-    if for_clients := advice_for_clients(whole, own_host(whole)):
-        say(for_clients)
     if not whole.steward:
         say(_without_steward(whole))
-    with reserved_ports(config.api) as ports, foreground.socket_folders(config):
-        supervisor = Supervisor(config, say=say, ports=ports)
+    with reserved_ports(config.api, early) as ports, foreground.socket_folders(config):
+        listening = tuple(replace(api, object_listen=ports[api.name][0]) for api in config.api)
+        if for_clients := advice_for_clients(replace(whole, api=listening), own_host(whole)):
+            say(for_clients)
+        supervisor = Supervisor(config, say=say, ports=ports, early=early)
         if forks:
             supervisor.fork_children()
         unblock_stderr()  # after the forks, because it starts threads

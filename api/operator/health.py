@@ -52,6 +52,7 @@ CACHE_S = 1.0
 """How long the result of a metadata query is reused. Anybody may send checks, so they must not cost a query each."""
 
 PROBE_S = 3.0
+_STARTING_POLL_S = 0.05
 
 CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
 PATHS = (*CHECKS, b"/minio/health/status", AUTHORITY_PATH.encode(), PORTS_PATH.encode())
@@ -105,7 +106,7 @@ class HostChecks(Protocol):
 
 
 class Health:
-    """Decides the health checks. All fail until `STARTING_FILE` is gone."""
+    """Decides the health checks. While `STARTING_FILE` exists, a check waits for `PROBE_S`, and then fails."""
 
     def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, host: HostChecks) -> None:
         self._starting: Path | None = config.path(config.run) / STARTING_FILE
@@ -122,9 +123,12 @@ class Health:
 
     async def failure(self, check: str) -> str | None:
         """Why a check fails, or None if it passes."""
-        if self._starting is not None and self._starting.exists():
+        with trio.move_on_after(PROBE_S):  # a monitor may allow only a few failures
+            while self._starting is not None and self._starting.exists():  # noqa: ASYNC110 - another process
+                await trio.sleep(_STARTING_POLL_S)
+            self._starting = None
+        if self._starting is not None:
             return "the start is still setting up the cluster"
-        self._starting = None
         if os.path.exists(self._failed):  # noqa: ASYNC240 - the kernel has the folder cached
             return "the metadata or all disks have failed; see `trilith status`"
         if check == "live":

@@ -22,10 +22,11 @@ from api.server.connection_limits import CLIENT_ERRORS, Connections, Stream
 from api.server.exchanges import Exchange
 from api.server.hypercorn_server import hypercorn_handler
 from api.server.kept_ports import are_kept
-from api.server.sockets import BACKLOG, Listener
+from api.server.sockets import Listener
 from cluster.containment import contain
 from cluster.log import get_logger
 from cluster.memory import memory_budget
+from cluster.ports import BACKLOG
 from cluster.rpc.streams import tcp_connection
 from cluster.tasks import cancel_after
 

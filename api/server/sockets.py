@@ -8,9 +8,7 @@ import trio
 
 from api.server.kept_ports import inherited, note_listening
 from cluster.errors import Refused
-from cluster.ports import join_listen, parse_listen, socket_for
-
-BACKLOG = 1024
+from cluster.ports import BACKLOG, join_listen, parse_listen, socket_for
 
 type Arrival = tuple[socket.socket, ssl.SSLContext | None]
 

@@ -3,11 +3,13 @@
 It names the identity of its folder, so that commands on a copy do not reach the original.
 """
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from cluster.config import FILE_NAME
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import start
@@ -64,13 +66,12 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
         if is_copy(directory):
             raise FileNotFoundError(file)
     except FileNotFoundError:
-        raise Unavailable(
-            "NotRunning",
-            describe_wait(directory)
-            or f"no cluster is ready in {directory}; {start(directory)} starts one, "
-            "--dir FOLDER names one in another folder, and --endpoint URL one on another host "
-            "(`trilith login URL` remembers it)",
-        ) from None
+        others = "--dir FOLDER names one in another folder, and --endpoint URL one on another host"
+        others += " (`trilith login URL` remembers it)"
+        message = f"no cluster is ready in {directory}; {start(directory)} starts one, {others}"
+        if not os.path.exists(directory / FILE_NAME):  # the folder is more likely wrong than the cluster missing
+            message = f"{directory} has no cluster. {others}. Only to create a new one, run {start(directory)}"
+        raise Unavailable("NotRunning", describe_wait(directory) or message) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error
     if needs_api and not found.operator:

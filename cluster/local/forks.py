@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import NoReturn
 
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
@@ -41,9 +41,12 @@ def prepare_forks() -> bool:
     return True
 
 
-def as_fork(command: list[str], ready: int | None = None, /, **variables: str) -> Callable[[], None]:
+def as_fork(
+    command: list[str], ready: int | None = None, kept: Collection[int] = (), /, **variables: str
+) -> Callable[[], None]:
     """A `preexec_fn` that runs a `role_command` in the child, in place of the exec. Like `end_with_parent`, it ends the
-    child with this thread. `ready` is the pipe for `notify_ready`. The `variables` are added to its environment."""
+    child with this thread. `ready` is the pipe for `notify_ready`. The child also inherits the `kept` descriptors.
+    The `variables` are added to its environment."""
     tie = end_with_parent()
 
     def run() -> NoReturn:
@@ -51,7 +54,7 @@ def as_fork(command: list[str], ready: int | None = None, /, **variables: str) -
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             tie()
-            _leave_parent(command, ready)
+            _leave_parent(command, ready, kept)
             os.environ.update(variables)
             code = _import_main(sys.argv[0])()
             atexit._run_exitfuncs()
@@ -70,12 +73,12 @@ def _make_room_for_names() -> None:
         sys.intern(str(number))
 
 
-def _leave_parent(command: list[str], ready: int | None) -> None:
+def _leave_parent(command: list[str], ready: int | None, kept: Collection[int]) -> None:
     """Give this process the descriptors, signals and command line that it would have after an exec."""
     from setproctitle import setproctitle
 
     # These include the supervisor's lock, and the pipe whose end lets `Popen` return in the parent.
-    for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, ready}:
+    for descriptor in {*map(int, os.listdir("/proc/self/fd"))} - {0, 1, 2, ready, *kept}:
         os.closerange(descriptor, descriptor + 1)  # the descriptor of the listing is closed already
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and `Popen` has undone that
         signal.signal(number, signal.SIG_IGN)

@@ -9,6 +9,9 @@ from cluster.typed_files import read_text
 LISTED_VARIABLE = "TRILITH_LISTED_HOSTS"
 """Gives the roles the value of `--hosts`. Unlike TRILITH_HOSTS, it is set only if `trilith autojoin` runs them."""
 
+AUTOJOIN_FILE = "autojoin.process"
+"""In `run`: the pid file of `trilith autojoin`, by which `trilith down` waits for the end of that command."""
+
 
 def read_hosts(hosts: str) -> list[str]:
     """The names in the value of `--hosts`, or in the file that it names. Raises Refused (BadHosts)."""

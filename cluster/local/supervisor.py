@@ -27,6 +27,7 @@ Rules:
 
 import contextlib
 import errno
+import json
 import math
 import os
 import signal
@@ -55,7 +56,7 @@ from cluster.local.shown_log import Warnings
 from cluster.log import get_logger
 from cluster.lost_reports import flag_disks
 from cluster.memory import announce_roles
-from cluster.ports import reachable
+from cluster.ports import KEPT_PORTS_VARIABLE, EarlyPort, reachable
 from cluster.process import (
     CRASHED_VARIABLE,
     READY_VARIABLE,
@@ -73,6 +74,8 @@ from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - exported
 
 LOG_FILE = "supervisor.log"
+STOP_FORCED = "stop_forced"
+"""The event in `LOG_FILE` for a role that has not ended in order."""
 START_SUFFIX = ".start"
 END_SUFFIX = ".end"
 STOP_SUFFIX = ".stop"
@@ -239,9 +242,18 @@ def _is_writer(child: Child) -> bool:
 
 
 class Supervisor:
-    """Runs all processes of `config`. `say` shows a message to the operator; `ports` has the listeners of each API."""
+    """Runs all processes of `config`. `say` shows a message to the operator; `ports` has the listeners of each API.
+    The first API process inherits the `early` port."""
 
-    def __init__(self, config: Config, *, say: Callable[[str], None], ports: Mapping[str, tuple[str, str]]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        *,
+        say: Callable[[str], None],
+        ports: Mapping[str, tuple[str, str]],
+        early: EarlyPort | None = None,
+    ) -> None:
+        self._early = early or EarlyPort()
         self._config = config
         self._run = config.path(config.run)
         self._say_to_person = say
@@ -397,9 +409,12 @@ class Supervisor:
         former, child.failure = child.failure, self._with_reason(child, what)
         child.failure += "; it starts by itself when its folder is back" if awaits_data else ""
         if child.is_replaceable:  # the reason would advise a command
-            child.failure = f"{child.name} cannot run on what its folder has; see {self.log_file(child.name)}"
+            what = "cannot run on what its folder has, so the server replaces it"
+            child.failure = f"{child.name} {what}; see {self.log_file(child.name)}"
         self.changed.set()
-        if not child.is_replaceable or child.failure != former:
+        if is_retired and child.was_ready:  # it has just handed over, so the advice in its reason is not needed
+            self._report(f"{child.name} has ended here, because it has moved or was replaced")
+        elif not child.is_replaceable or child.failure != former:
             self._report(child.failure)
 
     async def _wait_for_data(self, child: Child) -> None:
@@ -559,7 +574,11 @@ class Supervisor:
         variables = {CRASHED_VARIABLE: "1" if child.follows_crash else ""}
         announce_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        first_step = as_fork(command, ready_writer, **variables) if forks else self._end_with_parent
+        kept = []
+        if self._early.socket is not None and child.node in self._config.api[:1]:
+            kept.append(self._early.socket.fileno())
+            variables[KEPT_PORTS_VARIABLE] = json.dumps({self._early.listen: kept[0]})
+        first_step = as_fork(command, ready_writer, kept, **variables) if forks else self._end_with_parent
         # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
         # group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
@@ -570,7 +589,7 @@ class Supervisor:
                 stderr=subprocess.STDOUT,
                 cwd=self._config.base,
                 env={**os.environ, **variables, READY_VARIABLE: str(ready_writer)},
-                pass_fds=(ready_writer,),
+                pass_fds=(ready_writer, *kept),
                 process_group=0,
                 preexec_fn=first_step,  # noqa: PLW1509 - beside other threads it only calls prctl
             )
@@ -579,6 +598,8 @@ class Supervisor:
             raise
         finally:
             os.close(ready_writer)
+            if kept:
+                self._early.close()
         return process, ready
 
     async def _end(self, child: Child) -> None:
@@ -587,8 +608,10 @@ class Supervisor:
             return
         process.terminate()
         with move_on_after_running(self._config.timings.shutdown_s):
-            await wait_for_exit(process)
+            if await wait_for_exit(process) == RoleExit.INTERNAL:  # it has given up its own stop
+                self._log_event(STOP_FORCED, node=child.name)
             return
+        self._log_event(STOP_FORCED, node=child.name)
         self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
         with move_on_after_running(_KILLED_S):

@@ -4,16 +4,17 @@ Only the leader's slot assignments are authoritative. A change is sent to the cu
 change with an unknown outcome, the caller must read the assignments before it does anything else.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
 import msgspec
 import trio
 
-from cluster.config import Config, MemberConfig
+from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.local.hints import recover
+from cluster.ports import host_of
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MembersResponse, MemberStatus, Method, MoveLeader, decode_members, encode
 from metaraft.raft.membership import Change
@@ -94,6 +95,7 @@ class Operator:
                 raise Unavailable(
                     "NoQuorum",
                     f"no leader in {patience_s:.0f} s; of {len(self.config.member)} members these respond: {there}. "
+                    f"{describe_silent(self.config, {one.slot for one in self.config.member} - found.keys())}"
                     "Start those that still have their disks; if a majority has lost theirs, run "
                     f"{recover(self.config.base)}",
                 )
@@ -184,3 +186,12 @@ def member_of(config: Config, name: str) -> MemberConfig:
 def may_be_done(error: TrilithError) -> bool:
     """Whether a failed change may have happened, or may succeed if it is repeated."""
     return isinstance(error, OutcomeUnknown | Unavailable)
+
+
+def describe_silent(config: Config, slots: Collection[int]) -> str:
+    """A sentence and a space that name the members in these slots with their hosts. Empty if there are none."""
+    hosts = {
+        one.name: host_of(address(one.dial or one.listen, config.base)) for one in config.member if one.slot in slots
+    }
+    names = ", ".join(f"{name} on {host}" if host else name for name, host in hosts.items())
+    return names and f"There is no response from {names}. "

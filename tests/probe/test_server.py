@@ -1,24 +1,33 @@
 """`trilith server` as a real process."""
 
+import errno
 import json
 import os
 import shutil
+import signal
+import socket
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.minio.admin.encryption import encrypt
+from api.minio.server import run as server_command
+from cluster.config import load
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, renew
+from cluster.local.settings import change_settings
+from cluster.local.supervisor import live_config
 from cluster.ports import free_ports
 from cluster.process import read_pid
-from tests.driver import Http, spawn, trilith
+from tests.driver import Http, Site, spawn, trilith
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.servers import Server
@@ -177,3 +186,62 @@ def test_a_fork_looks_like_its_role_and_a_restart_executes_the_installed_program
         assert not any(one.resolve().name == "supervisor.lock" for one in (process("steward-1") / "fd").iterdir())
         command(folder, "process", "restart", "steward-1")
         assert not is_fork()
+
+
+@pytest.mark.simulated
+def test_a_health_check_waits_for_a_slow_start():
+    def prepare_slowly(*_given):
+        time.sleep(10)
+
+    server_command._note_layout = prepare_slowly
+    (site := Site()).begin()
+    time.sleep(3)
+    assert site.http("GET", "/minio/health/live", key=None).status == 200
+
+
+@pytest.mark.simulated
+def test_a_certificate_does_not_open_a_server_on_loopback():
+    (site := Site()).start("--address=0.0.0.0:9000")
+    with site.stopped():
+        site.servers[0].command.append("--address=127.0.0.1:9100")
+    site.servers[0].running.wait_for("Trilith is ready")
+    assert "its S3 port stays as it is" in site.run("certificate", "renew", "s3.example.com")
+    assert not load(site.folder / "cluster.toml").s3.public_listen
+    site.run("settings", "set", "s3.public_listen=0.0.0.0")
+    assert "Clients: https://s3.example.com:9100" in site.run("certificate", "list")
+
+
+def test_the_port_for_https_refuses_nobody_during_a_restart_and_closes_without_a_quorum(folder):
+    def is_open():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.2", port)) != errno.ECONNREFUSED
+
+    with server(folder) as http:
+        port = urlsplit(http.access.endpoint).port
+        command(folder, "certificate", "renew", "localhost")
+        command(folder, "settings", "set", "s3.public_listen=0.0.0.0")
+        block_until(is_open)
+        with spawn("settings", "set", "s3.sigv2=false", "--dir", folder) as changing:
+            block_until(lambda: not is_open() or changing.poll() is not None)
+            assert changing.poll() == 0
+        command(folder, "process", "stop", "meta-1", "--force")
+        change_settings(config := live_config(folder), {"s3.public_listen": ""}, write=True)
+        os.kill(read_pid(config.path(config.run) / "api-1.pid"), signal.SIGURG)
+        block_until(lambda: not is_open())
+
+
+@pytest.mark.simulated
+def test_a_server_that_lacks_a_drive_prints_the_line_for_which_scripts_wait():
+    (site := Site()).start(drives=4)
+    with site.stopped():
+        site.servers[0].command.remove(site.servers[0].drives[3].folder)
+    site.servers[0].running.wait_for(r"(?s)something is missing.*\nAPI: http://")
+
+
+@pytest.mark.simulated
+def test_clients_learn_the_port_that_the_system_has_chosen():
+    [server] = Site().hosts(1)
+    said = server.up("--port=0", "--public-url=https://s3.example.com")
+    assert f"https://s3.example.com:{read_endpoints(server.folder).object.rpartition(':')[2]}" in said
+    assert ":0" not in (server.folder / "run/supervisor.out").read_text().partition("ca.pem")[0]
+    assert f"{server.folder}/typo has no cluster" in server.run("status", server.folder / "typo", code=None)

@@ -1,5 +1,6 @@
 """The stop of a host ends each role in order, unless that role hangs."""
 
+import re
 import signal
 import threading
 import time
@@ -180,3 +181,21 @@ def test_an_api_process_that_hangs_in_its_stop_says_so():
     site.fail_in("api-1", Writer, "finish")
     assert exit_codes(begin_stop(site.servers[0])) == {"api-1": RoleExit.INTERNAL}
     wait(lambda: "stop_timed_out" in (site.folder / "run/api-1.log").read_text())
+
+
+def test_down_names_the_roles_that_did_not_stop_in_order():
+    (site := Site()).start()
+    site.fail_in("api-1", Writer, "finish")
+    site.servers[0].signal("steward-1", signal.SIGSTOP)
+    warned = site.run("down").stderr
+    assert sorted(re.findall(r"warning: (\S+) did not stop in order", warned)) == ["api-1", "steward-1"]
+    site.launch(site.servers[0])
+    site.wait_ok()
+    assert not site.run("down").stderr
+
+
+def test_a_pause_of_down_itself_does_not_use_up_its_wait():
+    (site := Site()).start()
+    pause_in_stop(server := site.servers[0], site.process("api-1"))
+    assert not site.run("down").stderr
+    assert not server.pids()

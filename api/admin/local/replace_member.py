@@ -12,8 +12,9 @@ from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.sections import write_members
 from cluster.local.sudo import provide_drive
+from cluster.text import plural
 from metaraft.members.folders import incarnation_of, prepare_successor
-from metaraft.members.operator import Operator, member_of
+from metaraft.members.operator import Operator, describe_silent, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import Plan, make_note, noted, sole_command
 from metaraft.protocol.addresses import added_slot, dial_address, new_address, remembered, with_members
@@ -119,7 +120,7 @@ def _replace(
             raise _removed(node)
         if not address and plan is None:
             _require_here(config, node, leader.in_force)
-        _require_quorum_without(leader.in_force, leader, node)
+        _require_quorum_without(with_members(config, leader.in_force), leader, node)
         return leader.in_force
 
     membership = operate_members(config, read)
@@ -152,14 +153,16 @@ def _require_here(config: Config, node: MemberConfig, membership: Membership) ->
         )
 
 
-def _require_quorum_without(membership: Membership, leader: MembersResponse, node: MemberConfig) -> None:
+def _require_quorum_without(config: Config, leader: MembersResponse, node: MemberConfig) -> None:
     """Refuse if the other voters are no majority. The leader checks this too, but only after the user has confirmed."""
+    membership = leader.in_force
     there = (membership.voters - {node.slot}) & {leader.slot, *leader.lacking}
     if len(there) < membership.majority and membership.assignments[node.slot].voter:
         raise Refused(
             "CostsQuorum",
-            f"without slot {node.slot} only {len(there)} voters respond, and {membership.majority} of "
-            f"{len(membership.counted)} are needed: restart another member first",
+            f"without {node.name} only {plural(len(there), 'voter responds', 'voters respond')}, and "
+            f"{membership.majority} of {len(membership.counted)} are needed. "
+            f"{describe_silent(config, membership.voters - there - {node.slot})}First start another member",
         )
 
 

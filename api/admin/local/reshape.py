@@ -11,7 +11,6 @@ Rules:
 """
 
 import shutil
-import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from copy import replace
 from functools import partial
@@ -26,15 +25,19 @@ from api.admin.local.disks import NewDisk, add_daemon, adopt_old, change_disk
 from api.admin.local.voters import add_member, remove_member
 from api.admin.schema import DiskDrain, DiskRemoval
 from api.admin.session import administer, operate_members
+from api.client.endpoint import local
+from api.client.http import Client, decode
 from api.data.coding.bucket_schemes import buckets_by_scheme, is_chosen, losses_survived, parse_scheme, space_factor
 from api.host.background import wait_until
 from api.host.new_node import free_addresses
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing, certify_node
 from api.host_sync.items import SETTING
+from api.operator.schema import StatusFacts
 from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
-from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.identity import speaks_tcp
+from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.server_layout import (
@@ -64,6 +67,9 @@ WAIT_S = 120.0
 """How long one call of `reshape` waits for the steward. The supervisor replaces no node meanwhile (chosen)."""
 
 POLL_S = 2.0
+
+PROGRESS_S = 10.0
+"""The pause between two reports of the command that takes a folder out (chosen)."""
 
 
 def reshape(config: Config, new: Sequence[Path]) -> None:
@@ -113,13 +119,37 @@ def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemo
     if request.plan:
         return
     if read_layout(config).leaving:
-        observer.note(f"the server goes on if you end this command; {status(config.base)} shows the progress")
-    while read_layout(config).leaving and supervisor_pid(Path(config.base)) is not None:
-        time.sleep(POLL_S / 4)
+        observer.note(f"the server goes on if you end this command; {status(config.base)} shows the progress too")
+
+    def has_ended() -> bool:
+        return not read_layout(config).leaving or supervisor_pid(Path(config.base)) is None
+
+    shown: list[str] = []
+    while not wait_until(has_ended, PROGRESS_S if shown else POLL_S, pause_s=POLL_S / 4):
+        before, shown = shown, _read_progress(config) or shown
+        for line in (line for line in shown if line not in before):
+            observer.note(line)
     if supervisor_pid(Path(config.base)) is None:
         raise Unavailable("NotRunning", "the server has stopped; give it the folder again, and it continues")
     wait_until_stored(Path(config.base))
     observer.line(f"{folder} is taken out: unmount it, and remove it from the command line. It still has the keys")
+
+
+def _read_progress(config: Config) -> list[str]:
+    """What the status says about the removal of a folder, also if the removal cannot go on. Empty without a status."""
+    try:
+        with Client(local(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
+            facts = decode(client.call("GET", "/status"), StatusFacts)
+    except TrilithError:
+        return []
+    lines = [
+        line
+        for one in facts.findings
+        if one.subject == "folders" and one.is_problem
+        for line in (one.text, *one.details)
+    ]
+    left = [(one.name, one.draining) for one in facts.chunkds if one.is_draining and one.draining]
+    return [*lines, *(f"{plural(chunks, 'chunk is', 'chunks are')} left on {name}" for name, chunks in left)]
 
 
 def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, request: DiskRemoval) -> None:

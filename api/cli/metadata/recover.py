@@ -19,6 +19,7 @@ from api.cli.output import confirm, print_json, say, table
 from api.cli.printer import Printer
 from api.client.endpoint import directory_of
 from api.client.progress import shown
+from api.host.background import stop_cluster
 from api.host.spec import HostSpec
 from api.http.timestamps import iso_time
 from api.operator.status.report import listed
@@ -83,7 +84,7 @@ _PORT = click.IntRange(0, 65535)
 )
 @click.option("--address", help="Where other hosts reach this one (default: as before).")
 @click.option("--port", type=_PORT, help="S3 and native objects (default: as before).")
-@click.option("--admin-port", type=_PORT, help="Operator API (default: as before).")
+@click.option("--admin-port", type=_PORT, help="Operator API (default: as before; for a server, a free port).")
 @click.option("--force", is_flag=True, help="Go on although a majority of the members looks intact.")
 @plan_option
 @yes_option
@@ -121,12 +122,18 @@ def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
     if os.path.exists(plan.aside):
         click.echo(f"the old configuration and keys are in {plan.aside}")
     if supervisor_pid(folder) is None:
-        code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=options.admin_port))
+        # The console of a server has the port of its command line, which no file records.
+        is_any = options.admin_port is None and config.is_server and not config.s3.public_operator
+        admin_port = 0 if is_any else options.admin_port
+        code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=admin_port))
     for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
         say(f"{disk} has gone since the report, so objects may be unreadable; mount it, and run `trilith disk add`")
         code = code or CommandExit.INCOMPLETE
     if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
         say(advice)
+    if os.getpid() == 1:  # the container ends with this command, which would kill the cluster
+        stop_cluster(folder)
+        click.echo("The cluster is stopped again. Start the container as usual, and run the next commands in it.")
     click.echo("\n".join(("Next:", *plan.advice)))
     (folder / RECOVERING / MADE_FILE).unlink()
     return code

@@ -9,7 +9,7 @@ from cryptography import x509
 from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import print_json, say
-from api.host.first_start import advice_for_clients, https_settings, plain_port_warning
+from api.host.first_start import advice_for_clients, https_settings, is_private_server, plain_port_warning
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
 from api.host_sync.items import CERTIFICATE_USE, SETTING, read_item
@@ -43,7 +43,8 @@ def list_certificate(directory: str | None, as_json: bool) -> None:
 def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     """Give all hosts a CERTIFICATE of your own and its private KEY, both PEM files.
 
-    New connections use it at once. If the cluster had no certificate, this opens the S3 port to other machines.
+    New connections use it at once. If the cluster had no certificate, this opens the S3 port to other machines,
+    unless the --address of `trilith server` keeps that port private.
     """
     config = config_of(directory)
     sharing = Sharing(config)
@@ -92,8 +93,13 @@ def _present_file(config: Config) -> Path | None:
 def _spread(config: Config, sharing: Sharing) -> None:
     restarts = Restarts(config)
     sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
-    is_open = any(api.tls_cert or api.insecure_listen for api in config.api)
-    if not config.s3.public_listen and not is_open:
+    is_open = config.s3.public_listen or any(api.tls_cert or api.insecure_listen for api in config.api)
+    if not is_open and is_private_server(config):
+        say(
+            "the server does not listen on all addresses, so its S3 port stays as it is, without this certificate. "
+            "`trilith settings set s3.public_listen=0.0.0.0` opens that port to other machines, with TLS"
+        )
+    elif not is_open:
         warning = plain_port_warning(config)
         values = https_settings(config, own_host(config))
         sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})

@@ -10,6 +10,7 @@ Every host of the cluster lets newcomers join, by these rules:
 * A host that was removed is not invited, although it still has the secret.
 """
 
+import os
 import signal
 from collections.abc import Callable, Collection
 from contextlib import AsyncExitStack, suppress
@@ -42,14 +43,15 @@ from cluster.identity import speaks_tcp
 from cluster.local.create import Shape
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_named, is_this_host
-from cluster.local.listed_hosts import pass_on_hosts, read_hosts
+from cluster.local.listed_hosts import AUTOJOIN_FILE, pass_on_hosts, read_hosts
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import live_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.waiting import marked_as_waiting
 from cluster.ports import join_listen
+from cluster.process import write_pid
 from cluster.tasks import open_tasks
-from cluster.work_folder import live_folder
+from cluster.work_folder import RUN_NAME, live_folder
 from metaraft.protocol.client import MetaClient
 
 _POLL_S = 0.1
@@ -133,6 +135,10 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
         line = replace(spec, disks=() if is_joining else spec.disks, public=None, apply_file=None).command()
         run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
         supervisor: trio.Process = await nursery.start(run)
+        if 1 not in (os.getpid(), os.getppid()):  # the end of a container would kill a `trilith down` that waits
+            with suppress(OSError):  # the drive is full
+                (folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
+                write_pid(folder / RUN_NAME / AUTOJOIN_FILE, os.getpid())
 
         async def take_part() -> None:
             while not _has_started(folder, supervisor):  # noqa: ASYNC110 - another process

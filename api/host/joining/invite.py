@@ -45,7 +45,8 @@ from cluster.local.hosts import LISTEN_FILE, own_host
 from cluster.local.sections import move_member, write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from cluster.ports import host_ports
-from cluster.text import human_seconds
+from cluster.text import human_seconds, plural
+from cluster.work_folder import INNER_NAME, server_folders
 from metaraft.members.folders import incarnation_of, lock_journal
 from metaraft.mirror import newer_state
 from metaraft.protocol.addresses import remembered, with_members
@@ -139,7 +140,9 @@ def _make_token(
     token = Token(host, port, fingerprint(certificate), secret, int(time.time()) + expires)
     each = "the new host" if hosts == 1 else f"each of the {hosts} new hosts"
     say(f"Run this on {each}, within {human_seconds(expires)}:")
-    announce(f"{program()} join {encode_token(token)} {shlex.quote(config.home)}")
+    is_drive = len(server_folders(config.base)) > 1 or Path(config.home).name == INNER_NAME
+    folder = "./data" if is_drive else config.home  # a new host keeps its metadata and keys off its data drives
+    announce(f"{program()} join {encode_token(token)} {shlex.quote(folder)}")
     return token, make_context(certificate, key)
 
 
@@ -195,7 +198,7 @@ async def follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
 async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
     """The number of members to grow to. Raises Refused (ShapeFixed, LevelTooLow), Unavailable."""
     if 0 < asked < present:
-        raise Refused("ShapeFixed", f"the cluster has {present} members; `trilith member remove` removes one")
+        raise Refused("ShapeFixed", f"the cluster has {plural(present, 'member')}; `trilith member remove` removes one")
     # An even number shows that an earlier invitation was to add two members.
     wanted = asked or max(HOSTS_MIN, present | 1)
     if wanted > present:

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from copy import replace
 from functools import partial
 from pathlib import Path
@@ -42,7 +42,7 @@ from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.local.server_layout import assumed_layout, change_layout, default_for
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import hidden_clusters, outer_folder, refuse_minio_data
-from cluster.ports import is_loopback, parse_listen
+from cluster.ports import EarlyPort, is_loopback, parse_listen
 
 _BLANK = Config(format=1, cluster_id="")
 _BITNAMI = Path("/bitnami/minio")
@@ -73,7 +73,7 @@ def run_server(arguments: Arguments) -> None:
     if for_takeover is not None:
         _take_over(spec, given, for_takeover, certificate, create)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # this signal asks for a restart, and no role runs yet
-    with open_folders(spec, create) as folders:
+    with closing(EarlyPort(spec.listen or "", spec.port or 0)) as early, open_folders(spec, create) as folders:
         config = load(folders.base / FILE_NAME)
         refuse_less_parity(min(parity, folders.drives // 2), config.copies, config.coded)
         _note_layout(config, folders, spec.copies)
@@ -94,7 +94,7 @@ def run_server(arguments: Arguments) -> None:
         _warn(config, others, grows=folders.needs_reshape and folders.layout.follows(config))
         steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
         hand_over(variables)
-        then = run(_behind_public_ports(config, replace(spec, apply_file=arguments.apply_file)), steps, folders)
+        then = run(_behind_public_ports(config, replace(spec, apply_file=arguments.apply_file)), steps, folders, early)
     if then == "execute":
         os.environ.clear()
         os.environ.update(environment)

@@ -74,6 +74,9 @@ class Socket:
     def setblocking(self, blocks: bool) -> None:
         self._end.timeout_s = inf if blocks else 0
 
+    def set_inheritable(self, _is_inheritable: bool) -> None:
+        """A simulated program inherits only the descriptors in `pass_fds`."""
+
     def settimeout(self, seconds: float | None) -> None:
         self._end.timeout_s = inf if seconds is None else seconds
 

@@ -74,3 +74,9 @@ def test_any_other_host_says_what_is_missing(status, own, failed, serves, code, 
     assert (found.serves, exit_code(found)) == (serves, code)
     assert f"  {line}" in describe(found).splitlines()
     assert "ready" not in describe(found)
+
+
+def test_a_start_without_a_quorum_names_a_fork():
+    text = "meta-1, meta-2 have different histories, because a copy of this cluster has run on its own"
+    findings = [{"subject": "members", "severity": "degraded", "text": text, "command": ""}]
+    assert f"  {text}" in describe(missing(facts("meta-3", leader=None) | {"findings": findings}, FIRST, {}))

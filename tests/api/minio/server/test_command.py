@@ -265,7 +265,11 @@ def test_the_certificate_of_the_cluster_ends_plain_http_at_the_next_start(starte
 
 def test_a_console_that_other_machines_reach_gets_the_certificate_too(started, monkeypatch):
     monkeypatch.setattr(first_start, "listens_on_all_addresses", lambda port: port in (9000, 82))
-    monkeypatch.setattr(first_start, "read_endpoints", lambda _: Endpoints(object="", operator="http://127.0.0.1:82"))
+    monkeypatch.setattr(
+        first_start,
+        "read_endpoints",
+        lambda _: Endpoints(object="http://127.0.0.1:9000", operator="http://127.0.0.1:82"),
+    )
     run("server d --console-address :82", BROWSER_REDIRECT_URL="https://a.example/ui/", BROWSER_REDIRECT="off")
     assert (config().s3.console_url, config().s3.console_redirect) == ("https://a.example/ui/", "off")
     run("certificate renew s3.example.com --dir d")
