@@ -7,10 +7,12 @@ reports of its workers.
 """
 
 import math
+import os
 
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import PollerReport, WorkerReport
 from cluster.config import ChunkdConfig, Config
+from cluster.local.listed_hosts import LISTED_VARIABLE
 from cluster.rpc.server import Peer
 
 LAST_REPORT_S = 60.0
@@ -24,6 +26,7 @@ class Pollers:
         self._config = config
         self._folders = {"": config.home, own.name: str(config.path(own.directory))}
         self._folders |= {member.name: str(config.path(member.directory)) for member in config.member}
+        self._command = "autojoin" if os.environ.get(LISTED_VARIABLE) else "server" if config.is_server else "up"
         self._polled_at: dict[Peer, float] = {}
         self._workers: dict[Peer, tuple[float, bytes]] = {}
         self._gone: dict[str, tuple[float, bytes]] = {}
@@ -61,4 +64,5 @@ class Pollers:
             is_complete=now - self._first_poll_at >= DOWN_S,
             folders=self._folders,
             stopped=tuple(self._stopped),
+            command=self._command,
         )

@@ -67,11 +67,14 @@ class GarbageState(msgspec.Struct, array_like=True):
 
 
 class LostObjects(msgspec.Struct, array_like=True):
-    """The number of versions and uploads with lost chunks, and the first `names`. A search may not be complete yet."""
+    """The number of versions and uploads with lost chunks, and the first `names`. A search may not be complete yet.
+    `oldest` and `newest` are the revisions at which these objects were written, or 0 if they are not known."""
 
     count: int = 0
     names: list[str] = []
     is_complete: bool = False
+    oldest: int = 0
+    newest: int = 0
 
 
 class WorkerStates(msgspec.Struct, array_like=True):

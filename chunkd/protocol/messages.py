@@ -387,7 +387,8 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     """The API processes and stewards in a daemon's configuration, and the names of all processes that poll the daemon.
     `is_complete`: the daemon has run for so long that every running process must have polled it. `folders` has the
     folders of the daemon and of the members by name, and the cluster's folder on this host under the empty name.
-    The `stopped` processes have ended in order, and have not returned."""
+    The `stopped` processes have ended in order, and have not returned. `command` is the command of `trilith` that runs
+    the daemon's host; it is empty if the daemon's release does not report it."""
 
     apis: tuple[str, ...] = ()
     stewards: tuple[str, ...] = ()
@@ -395,6 +396,7 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     is_complete: bool = False
     folders: dict[str, str] = {}
     stopped: tuple[str, ...] = ()
+    command: str = ""
 
 
 class VerifierStatus(msgspec.Struct):

@@ -16,9 +16,12 @@ from cluster.host_files import LAYOUT_FILE
 from cluster.local.sections import locked_for_change
 
 MEMBERS = 3
-"""The members of a server that has at least so many drives. A smaller server has one."""
+"""A server with three or more drives runs three metadata members, each on a drive of its own. A server with one or two
+drives runs one member."""
 
-_COPIES_MAX = 3
+COPIES = 3
+"""The most copies that a server chooses by itself. Three hosts need that many to survive the loss of one."""
+
 _WIDTH_MAX = 16
 _TWO_PARITIES_MAX = 8
 """Up to this number of drives, objects survive the loss of two. A larger server survives three (chosen)."""
@@ -46,7 +49,7 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
 def default_for(drives: int, parity: int = 0) -> str:
     """The default of a new server. From four drives on it is a coding over all drives, with at least this `parity`
     as far as that fits. MinIO has two parity drives of four or five, three of six or seven, and four of more."""
-    if drives <= _COPIES_MAX:
+    if drives <= COPIES:
         return str(drives)
     width = min(drives, _WIDTH_MAX)
     parity = min(max(parity, 2 if drives <= _TWO_PARITIES_MAX else 3), width // 2)
@@ -64,16 +67,24 @@ def parity_of(default: str) -> int:
 
 def settings_of(default: str) -> dict[str, int | str]:
     """The values of the settings `copies` and `coded` for a default."""
-    return {"copies": _COPIES_MAX, "coded": default} if "+" in default else {"copies": int(default), "coded": ""}
+    return {"copies": COPIES, "coded": default} if "+" in default else {"copies": int(default), "coded": ""}
 
 
 def assumed_layout(config: Config, drives: int) -> ServerLayout:
     """The layout of a server that has no file yet. Its default counts as the owner's choice, unless a release or a
     takeover has given that default to servers of this size."""
     default = default_of(config)
-    usual = str(min(drives, _COPIES_MAX)), default_for(drives, parity_of(default))
+    usual = str(min(drives, COPIES)), default_for(drives, parity_of(default))
     is_automatic = default in usual or (bool(config.takeover) and "+" in default)
     return ServerLayout(drives, (default,) * is_automatic)
+
+
+def awaits_copies(config: Config) -> bool:
+    """Whether this host is a server that has chosen fewer than three copies by itself, and so is to get three when
+    further hosts have joined. Blocking."""
+    if config.copies >= COPIES or not config.is_server:
+        return False
+    return not (layout := read_layout(config)).drives or layout.follows(config)
 
 
 def decode_layout(content: bytes) -> ServerLayout:

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
 from tests.minio_volumes import volumes as of_minio
@@ -79,7 +80,8 @@ def test_four_drives_are_taken_out_down_to_one_and_one_returns():
     site.run("bucket", "remove", "wide")
     assert "1 bucket changes to 3 copies" in site.run("disk", "remove", drives[0].folder, "--plan")
     for left in (3, 2, 1):
-        site.run("disk", "remove", drives[3 - left].folder, "--yes", "--dir", drives[3].folder)
+        said = site.run("disk", "remove", drives[3 - left].folder, "--yes", "--dir", drives[3].folder)
+        assert f"the server is taking out {drives[3 - left].folder}" in said
         site.wait_ok()
         assert (schemes(site, "files"), len(site.status()["members"])) == ([left], 3 if left == 3 else 1)
         assert_has(site, objects)
@@ -137,3 +139,59 @@ def test_a_volume_of_an_earlier_release_grows_and_then_needs_no_first_drive(fold
     shutil.rmtree(folders[0])
     with Server(*folders, root=root) as server:
         volumes.verify_contents(name, server.url, root)
+
+
+def readings_until_ok(site):
+    """The findings and the lines about the layout of each status with a quorum, until the state is ok."""
+    readings = []
+
+    def read():
+        if (found := site.status()).get("protection"):
+            readings.append((found["findings"], found["protection"]["summary"]))
+        return found["state"] == "ok"
+
+    wait(read, pause_s=0.2)
+    return readings
+
+
+@pytest.mark.simulated
+def test_a_growth_shows_no_problem_and_promises_no_protection_too_early():
+    (site := Site()).start()
+    site.put("large", 2 * MIB)
+    restart_with(site, site.servers[0].drives + [site.new_drive(name) for name in "bcd"])
+    site.servers[0].running.wait_for("Trilith is ready")
+    readings = readings_until_ok(site)
+    problems = {
+        one["text"] for found, _ in readings for one in found if one["severity"] == "degraded" and not one["passing"]
+    }
+    assert not problems
+    early = {line for found, lines in readings if "No drive may be lost yet" in str(found) for line in lines}
+    assert {line for line in early if line.startswith("survives")} == {
+        "survives the loss of any one of four drives, once the work in progress has ended"
+    }
+
+
+@pytest.mark.simulated
+def test_a_refill_advises_nothing_that_the_server_does_itself():
+    (site := Site()).start(drives=4)
+    site.put("large", 2 * MIB)
+    (server := site.servers[0]).drives[1].erase()
+    server.running.wait_for("is filling")
+    site.wait_ok()
+    assert "trilith member" not in server.running.said
+    with site.stopped():
+        server.drives[2].erase()
+    readings = [found for found, _ in readings_until_ok(site) if "is filling" in str(found)]
+    assert readings
+    assert not {one["command"] for found in readings for one in found} - {""}
+
+
+@pytest.mark.simulated
+def test_a_failed_drive_with_an_only_copy_is_kept_and_the_status_says_so():
+    (site := Site()).start(drives=4)
+    site.run("bucket", "add", "single", "--copies=1")
+    bodies = {number: site.put(number, bucket="single") for number in range(12)}
+    (drive := site.servers[0].drives[3]).failing_syncs = 10**9
+    host_folder.has_aborted = lambda path: path == drive.folder
+    wait(lambda: "Do not replace this drive, because some objects have no other copy" in str(site.status()["reasons"]))
+    wait(lambda: {number: site.http.s3("GET", f"/single/{number}").body for number in bodies} == bodies)

@@ -257,3 +257,38 @@ def test_a_killed_server_leaves_no_keys_behind_after_its_next_stop(folder):
     with Server(*folders) as server:
         assert not server.lacks(OBJECTS)
     assert not work.exists()
+
+
+def test_a_drive_that_is_mounted_over_a_working_one_takes_its_place(folder):
+    with Drives(folder) as drives:
+        folders = [drives.mount(f"d{n}", "tmpfs") for n in range(1, 5)]
+        user = filled(*folders, enter=drives.enter)
+        with Server(*folders, enter=drives.enter) as server:
+            server.wait_ok()
+            drives.run("mount", "-t", "tmpfs", "-o", "size=4g", "tmpfs", folders[1])
+            lines = set()
+
+            def is_filled():
+                found = server.status()
+                lines.update((found.get("protection") or {}).get("summary", ()))
+                return found["state"] == "ok" and any(drives.seen(folders[1]).glob("chunk-2/format"))
+
+            block_until(is_filled, logs=server.findings)
+            assert any(drives.seen(folders[1]).glob("meta-2/journal/*"))
+            assert "five drives" not in str(lines)
+            assert not server.lacks(OBJECTS, user)
+
+
+def test_a_recovery_as_the_command_of_a_container_stops_its_cluster_in_order(folder):
+    with Drives(folder) as drives:
+        folders = [drives.mount(f"d{n}", "tmpfs") for n in (1, 2)]
+        user = filled(*folders, enter=drives.enter)
+        container = [*drives.enter, "unshare", "--pid", "--fork", "--mount-proc"]
+        said = trilith("recover", folders[0], "--force", "--yes", "--port=0", enter=container)
+        assert "Start the container as usual" in said
+        assert ":9001" not in said  # the server was never given this port
+        assert "stopped" in drives.seen(folders[0] / "run/supervisor.out").read_text().splitlines()
+        with Server(*folders, enter=drives.enter) as server:
+            server.wait_whole(OBJECTS, user)
+            trilith("resume", "--yes", "--dir", folders[0], enter=drives.enter)
+            server.wait_ok()

@@ -223,3 +223,21 @@ def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
     site.run("backup", "verify", folder, "--read")
     site.run("backup", "add", folder, "--full", "--keep=1")
     assert not [*folder.glob("*/locks/*")]
+
+
+@pytest.mark.simulated
+def test_a_backup_from_before_the_write_is_not_the_remedy():
+    (site := Site()).start()
+    back_up(site)
+    site.put("k", MIB)
+    lose_all_chunks(site)
+    site.problem("Upload it again, or delete it. The backups are older", "check")
+    site.http.s3("DELETE", "/files/k")
+    body, later = site.put("later", MIB), site.new_drive("later").folder / "b"
+    site.put("unsaved", MIB + 9000)
+    max(replicas_below(site.folder), key=lambda one: one.locate().length).zero()
+    site.run("backup", "add", later, "--full", code=8)
+    site.http.s3("DELETE", "/files/unsaved")
+    lose_all_chunks(site)
+    site.follow(finding=site.problem(f"The backup in {later}", "backup check"), code=(0, 8))
+    assert site.http.s3("GET", "/files/later").body == body

@@ -113,6 +113,8 @@ def test_a_disk_is_full(site):
         site.put(number, MIB)
     drive.free_bytes = 7 * MIB
     site.follow(NEW_FOLDER=new_folder(site))
+    [finding] = wait(lambda: [one for one in site.status()["findings"] if "has gained chunk-4" in one["text"]])
+    assert not finding["command"]
 
 
 @mends("folders", "looks like a mount point", "disk replace")
@@ -469,3 +471,15 @@ def test_a_restore_is_interrupted(site):
     restore.kill()
     site.follow()
     assert site.http.s3("GET", "/files/k").body == body
+
+
+@pytest.mark.simulated
+def test_no_repair_is_advised_while_the_steward_makes_it():
+    replicas_below(start(site := Site())[2].folder)[-1].zero()
+    checking, commands = site.servers[0].begin("check", "--read"), set()
+    for _ in range(200):
+        commands |= {one["command"] for one in site.status()["findings"] if "too few replicas" in one["text"]}
+        time.sleep(0.05)
+    checking.finish(8)
+    assert commands == {""}
+    site.wait_ok()

@@ -1,5 +1,7 @@
 """The remedies for hosts, members, processes, certificates and settings."""
 
+import json
+import re
 import shutil
 import signal
 import time
@@ -24,16 +26,29 @@ from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.local import public
 from metaraft.storage import database
 from tests.driver import Site, hang, wait
+from tests.driver.server import join
 from tests.remedies.cases import mends
 
 
 @mends("hosts", "is down", "up --detach")
 def test_a_host_has_lost_power(site):
-    site.start(hosts=3)
-    site.servers[2].cut_power()
-    site.put("k")
-    boot(site.servers[2].host)
+    first, *others = site.hosts(3)
+    first.form(*others)
+    site.wait_ok()
+    others[1].cut_power()
+    boot(others[1].host)
     site.follow()
+
+
+@pytest.mark.simulated
+def test_a_host_of_autojoin_is_started_as_before_and_down_waits_for_that_command():
+    (site := Site()).start(hosts=3)
+    (last := site.servers[2]).down()
+    assert not last.processes()
+    [finding] = wait(lambda: [one for one in site.status()["findings"] if one["cause"] == last.address])
+    assert ("with the same `autojoin` command as before" in finding["text"], finding["command"]) == (True, "")
+    site.launch(last)
+    site.wait_ok()
 
 
 @mends("hosts", "does not have the address", "up --detach")
@@ -209,21 +224,25 @@ def test_the_status_leads_a_grown_server_to_three_copies():
         return [one for one in site.status()["findings"] if "could keep three copies" in one["text"]]
 
     (site := Site()).start(hosts=3)
-    site.run("bucket", "set", "files", "--copies=1")
     (site.folder / APPLIED_VARIABLES_FILE).touch()
     site.run("settings", "set", "copies=1")  # as after an interrupted `host add` on a server
-    site.follow(finding=wait(advice, lambda found: "bucket set files" in str(found))[0])
+    site.run("bucket", "set", "files", "--copies=1")  # a choice, which gets no advice
+    site.run("bucket", "add", "usual")
+    site.follow(finding=wait(advice, lambda found: "bucket set usual" in str(found))[0])
     site.follow(finding=wait(advice, lambda found: "settings set" in str(found))[0])
     wait(site.status, lambda found: found.get("protection") and found["protection"]["survives_host"])
     assert not advice()
 
 
 @pytest.mark.simulated
-def test_the_status_is_not_ok_before_all_listed_hosts_have_joined():
+def test_no_host_is_ready_or_ok_before_all_listed_hosts_have_joined():
     (site := Site()).begin(hosts=3)
-    while (found := site.status())["reasons"]:
+    while (found := site.status())["reasons"] and not any("is ready" in one.running.said for one in site.servers):
         time.sleep(0.05)
     assert len({one["host"] for one in found["members"]}) == 3
+    for server in site.servers:
+        server.running.wait_for("Trilith is ready")
+        assert not re.search("something is missing|member replace", server.running.said)
 
 
 @pytest.mark.simulated
@@ -245,3 +264,30 @@ def test_a_host_that_is_added_to_the_list_is_a_problem_until_it_joins_but_not_on
     assert len(site.status()["hosts"]) == 4
     site.run("host", "remove", names[3], "--yes")
     site.wait_ok()
+
+
+@pytest.mark.simulated
+def test_a_grown_server_keeps_the_copies_that_its_owner_chooses():
+    (site := Site()).start(drives=2)
+    server, others = site.servers[0], [site.new_server(), site.new_server()]
+    site.run("bucket", "add", "scratch", "--copies=2")
+    with server.invitation("host", "add", "--address", server.address) as token:
+        assert f"{token} ./data" in server.inviting.said  # the server's own folder is a data drive
+        join(token, *others)
+    shown = (json.loads(site.run("bucket", "show", name, "--json").stdout) for name in ("files", "scratch"))
+    assert [one["copies"] for one in shown] == [3, 2]
+    site.run("settings", "set", "copies=2")
+    site.wait_ok()
+    assert "could keep three copies" not in str(site.status()["findings"])
+
+
+@pytest.mark.simulated
+def test_a_join_names_the_host_that_it_waits_for():
+    first, second, third = Site().hosts(3)
+    first.form(second)
+    second.down()
+    with first.invitation("host", "add") as token:
+        joining = third.begin("join", token, third.folder, "--apis=1")
+        joining.wait_for(rf"no response from meta-\d on {second.address}")
+        second.up()
+        joining.finish()

@@ -70,6 +70,7 @@ def status(
             _show(folder, endpoint, **form)
         time.sleep(WATCH_S)
     facts = _show(folder, endpoint, **form)
+    # Scripts use the exit code to ask whether the data is whole, so other problems count only with --strict.
     if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
@@ -181,7 +182,9 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
         "member": [one.up and not one.drive_fault for one in facts.members],
         "disk": [one.up and not one.drive_fault and one.state != "new_disk" for one in facts.chunkds],
     }
-    yield "up: " + ", ".join(f"{sum(up)} of {plural(len(up), kind)}" for kind, up in ups.items())
+    is_partial = facts.leader is None and len(facts.hosts) > 1  # only the metadata lists the disks of all hosts
+    counts = ", ".join(f"{sum(up)} of {plural(len(up), kind)}" for kind, up in ups.items())
+    yield f"up: {counts}{'; other hosts may have further disks' * is_partial}"
     nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
     is_spread = len({node.host for node in nodes} - {""}) > 1
     notable = {one.name for one in facts.chunkds if one.state != "ok" or one.is_draining or one.errors or one.bad}
@@ -326,7 +329,7 @@ def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
     if chunkd.packs and chunkd.packs.expired_bytes:
         yield f"{human_bytes(chunkd.packs.expired_bytes)} to compact"
     if chunkd.scrub_seconds_left:
-        yield f"scrub {chunkd.scrub_percent:.0f} %, {human_seconds(chunkd.scrub_seconds_left)} left"
+        yield f"scrub {chunkd.scrub_percent:.0f} % done, ends in {human_seconds(chunkd.scrub_seconds_left)}"
     if chunkd.scrubbed_ms:
         yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd.scrubbed_ms / 1000))}"
 

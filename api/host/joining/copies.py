@@ -1,12 +1,14 @@
 """Gives a cluster of `trilith server` three copies when it grows to three hosts.
 
 A server keeps as many copies as it has folders, so nobody has chosen a low number. In any other cluster the operator
-has chosen the number of copies, so it stays.
+has chosen the number of copies, so it stays. A bucket that was given its number of copies keeps that number too.
 """
+
+from copy import replace
 
 from api.admin.action import Admin
 from api.admin.session import administer
-from api.data.coding.bucket_schemes import buckets_by_scheme
+from api.data.coding.bucket_schemes import buckets_by_scheme, is_chosen
 from api.host.restarts import Restarts
 from api.host.sharing import Sharing
 from api.host_sync.items import SETTING
@@ -14,10 +16,10 @@ from api.terminal import say
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
 from cluster.local.first_layout import began_as_server
+from cluster.local.server_layout import COPIES, change_layout
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Replicated
 
-COPIES = 3
 BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
 
 
@@ -31,8 +33,9 @@ def raise_copies(config: Config) -> None:
 
     async def change_buckets(admin: Admin) -> None:
         for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
-            with suppress_refused("NoSuchBucket"):
-                await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
+            if not await is_chosen(admin.meta, name):
+                with suppress_refused("NoSuchBucket"):
+                    await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
 
     try:
         sharing, restarts = Sharing(config), Restarts(config)
@@ -44,4 +47,6 @@ def raise_copies(config: Config) -> None:
     except TrilithError:
         say(f"the hosts have joined, but some buckets may lack three copies: {BY_HAND}")
         raise
+    if config.is_server:  # a later number is the operator's choice, so the status does not advise against it
+        change_layout(config, lambda layout: replace(layout, automatic=()))
     say("the buckets keep three copies from now on; their existing objects get them in the background")

@@ -18,7 +18,7 @@ from api.admin.hosts.places import publish_addresses
 from api.admin.session import administer, operate_members
 from api.data.space import disks_in_use, host_of_disk
 from api.host.first_start import https_settings, plain_port_warning
-from api.host.joining.copies import BY_HAND, COPIES, gains_copies
+from api.host.joining.copies import BY_HAND, gains_copies
 from api.terminal import say
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
 from cluster.errors import Refused, Unavailable
@@ -27,6 +27,7 @@ from cluster.local.address import address_advice
 from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host
 from cluster.local.public import PublicAccess, check_access, provide
 from cluster.local.sections import set_dials
+from cluster.local.server_layout import COPIES
 from cluster.local.settings import change_settings
 from cluster.ports import (
     host_of,

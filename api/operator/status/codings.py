@@ -1,4 +1,5 @@
-"""The erasure codings that buckets use, in the status."""
+"""Reports the erasure codings of buckets in the status: whether the disks are enough for each coding, how much room
+each has, and whether a server's buckets would take less space with another coding."""
 
 from itertools import islice
 
@@ -17,11 +18,11 @@ from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 
 FRESH_S_PER_BUCKET = 0.01
-"""How long the list of buckets is reused, for each bucket in it. Reading the list then takes a fixed share of the time,
-however many buckets there are."""
+"""The status reuses its list of buckets for this time, multiplied by the number of buckets. A longer list is so read
+less often, and reading it takes the same share of the time in each cluster."""
 
 ADVISED_MAX = 50
-"""The most buckets that one reading examines for the advice to code them (chosen: each costs a query)."""
+"""The most buckets that the status examines before it advises another scheme for them (chosen: each costs a query)."""
 
 _CODINGS: tuple[Row[CodingFacts], ...] = (
     ("trilith_coding_buckets", "Buckets with this erasure coding.", lambda one: one.buckets),
@@ -31,10 +32,10 @@ _CODINGS: tuple[Row[CodingFacts], ...] = (
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the stripes at risk, and the codings that the disks cannot carry."""
+    """Report the coded chunks that one more loss would destroy, and the codings that need more disks than there are."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "coded chunk")
-        text, repair = f"{chunks} would not survive the loss of a further zone", repair_command(survey)
+        text, repair = f"{chunks} would not survive the loss of a further zone", repair_command(survey, report)
         is_progress = not repair and all(one.state == "ok" for one in survey.facts.chunkds)
         report.add("degraded", text, *repair, passing=True, progress=is_progress, is_effect=True)
     survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
@@ -59,7 +60,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: Report) -> None:
-    """Name the command that gives a server's older buckets the coding of a new server, if that saves space."""
+    """Advise the coding that a new server with this number of `drives` would use, for the buckets that would take less
+    space with it and survive as many losses. A bucket whose owner has chosen its scheme gets no advice."""
     present = default_of(survey.config)
     coding = parse_scheme(wanted := default_for(drives, parity_of(present)))
     if not isinstance(coding, Coded) or not_carried(coding, space.disks):
@@ -80,13 +82,13 @@ async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: 
 
 
 async def read_codings(survey: Survey) -> dict[Coded, list[str]]:
-    """The coded schemes with the names of their buckets, narrowest first."""
+    """Each coding in use, with the names of its buckets. The coding with the fewest fragments comes first."""
     coded = {by: names for by, names in (await survey.shared(read_schemes)).items() if isinstance(by, Coded)}
     return dict(sorted(coded.items(), key=lambda item: (item[0].disks, item[0].m)))
 
 
 async def read_schemes(survey: Survey) -> dict[Scheme, list[str]]:
-    """The names of the buckets of each scheme."""
+    """Each scheme in use, with the names of its buckets. The result may be a little old (`FRESH_S_PER_BUCKET`)."""
     fresh_until, names = survey.memory.schemes
     if trio.current_time() >= fresh_until:
         names = await schemes_in_use(survey.calls)

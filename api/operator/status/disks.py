@@ -82,7 +82,10 @@ def read(survey: Survey, report: Report) -> None:
             "`trilith host add`. If it is lost, remove it"
         )
         report.add("degraded", text, "disk", "remove", name)
-    covered = survey.covered.union(awaited)
+    covered, before = survey.covered.union(awaited), survey.memory.disks_when_full
+    survey.memory.disks_when_full = {
+        one.name: before.get(one.name, {other.name for other in disks}) for one in disks if one.state == "full"
+    }
     for disk in disks:
         if disk.state != "ok" and disk.name not in covered:
             _report_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
@@ -136,10 +139,23 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             add(f"the drive of {place} is read only ({name}{details})", cause=cause(hint))
         case "new_disk":
             add(f"{name} is new disk{details}", "disk", "replace", name, cause=cause())
+        case "full" if added := _added_since_full(survey, disk, report):
+            wait = "Wait until the steward has moved chunks there, and their space here is freed"
+            add(f"{name} is full{details}. The cluster has gained {listed(added)} since. {wait}", passing=True)
         case "full":
             add(f"{name} is full{details}", "disk", "add", "NEW_FOLDER")
         case state:
             add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
+
+
+def _added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -> list[str]:
+    """The disks that were added after a disk became full, and that can take chunks from it. The list is empty once
+    the steward has moved nothing for so long that these disks cannot be enough."""
+    disks, earlier = survey.facts.chunkds, survey.memory.disks_when_full[full.name]
+    other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}  # they have the other replicas
+    added = [one.name for one in disks if one.name not in earlier and one.state == "ok" and one.zone not in other_zones]
+    moved = survey.space.repair.made if survey.space and survey.space.repair else 0
+    return [] if added and report.is_stalled("relieved", full.name, moved, *added) else added
 
 
 def _failed_members(survey: Survey, disk: ChunkdFacts) -> list[str]:
@@ -208,7 +224,7 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
     zones, ids = Zones.of(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
     if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
         return "unavailable", f"only disks of the zone {writable[0].zone} take new chunks; a write needs two zones"
-    return ("degraded", f"{text}; chunks need {copies} replicas") if closed and len(taking) < copies else None
+    return ("degraded", f"{text}; chunks need {plural(copies, 'replica')}") if closed and len(taking) < copies else None
 
 
 def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:

@@ -74,15 +74,18 @@ def read(survey: Survey, report: Report) -> None:
         elif host.state == "down" and host.name != own.lost:
             times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
             since_ms = max(filter(None, times), default=None) if all(times) else None
+            likely = "autojoin" if host.name in survey.memory.listed_hosts else "up"
+            runs = survey.memory.commands.get(host.name, likely)
+            words = ("up", "--detach") if runs == "up" else ()  # only the operator knows the options of the others
+            remedy = _remedy(host, "" if words else f", with the same `{runs}` command as before")
             report.add(
                 "degraded",
                 f"the host {host.name} is down",
-                "up",
-                "--detach",
+                *words,
                 host=host.name,
                 since_ms=since_ms,
                 passing=host.name in survey.restarting,
-                cause=Cause(host.name, (*host.members, *host.disks, *host.services), _remedy(host), host.name),
+                cause=Cause(host.name, (*host.members, *host.disks, *host.services), remedy, host.name),
             )
 
 
@@ -115,9 +118,9 @@ def describe_down(host: HostFacts) -> str:
     return f"the host {host.name} is down. {_remedy(host)}"
 
 
-def _remedy(host: HostFacts) -> str:
+def _remedy(host: HostFacts, how: str = "") -> str:
     replace = f". If it is lost for good, invite a new host by `{host.remedy}` on a host that is up"
-    return f"Start the machine, and Trilith on it{replace * bool(host.remedy)}"
+    return f"Start the machine, and Trilith on it{how}{replace * bool(host.remedy)}"
 
 
 def joining_address(config: Config) -> str:

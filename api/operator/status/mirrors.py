@@ -86,5 +86,6 @@ def _report_newer_state(survey: Survey, report: Report) -> None:
             text,
             "disk",
             "list",
+            node=disks[0] if len(disks) == 1 else "",  # a server that fills this disk anew needs no advice
             is_effect=True,
         )

@@ -9,18 +9,21 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import replace
 from dataclasses import dataclass, field
 
+from api.data.coding.bucket_schemes import is_chosen
 from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, grouped
 from api.http.counters import Row
 from api.operator.schema import ProtectionFacts, StatusFacts
-from api.operator.status.codings import read_codings, read_schemes
+from api.operator.status.codings import ADVISED_MAX, read_codings, read_schemes
 from api.operator.status.replicas import chunks_have, read_damaged, read_sample
 from api.operator.status.report import NAMES_MAX, Report, Survey, listed
 from api.operator.status.rewrites import read_rewrites
-from cluster.local.first_layout import began_as_server
+from cluster.local.server_layout import COPIES, awaits_copies
 from cluster.ports import host_of
+from cluster.work_folder import server_folders
 from metaraft.protocol.model import Coded, Replicated, Scheme, SpaceInfo, scheme_for
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
@@ -66,20 +69,39 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         report.add("degraded", wrong.fault, "disk", "set", wrong.name, "--zone", wrong.zone)
     carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
     classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
-    cluster = Cluster(members, layout.sites, copies, max(facts.level, facts.level_max), carried, classes)
+    sites = _on_present_drives(survey, [*members, *layout.sites])
+    members, disks = sites[: len(members)], sites[len(members) :]
+    cluster = Cluster(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
     facts.protection = protection(cluster, single, is_spread=not facts.crowded)
     if names := listed([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
     elif space.converting:  # their chunks count as lacking replicas only after the conversion
         facts.protection.summary.append("objects keep their former protection until they are converted")
-    if copies < 3 <= len({site.host for site in layout.sites}) and began_as_server(survey.config):
-        _advise_copies((await survey.shared(read_schemes)).get(Replicated(copies), ()), report)
+    if len({site.host for site in layout.sites}) >= COPIES and awaits_copies(survey.config):
+        await _advise_copies(survey, report)
     report.measure(_PROTECTION, [facts.protection])
     report.measure(_CROWDING, [facts])
 
 
-def _advise_copies(buckets: Sequence[str], report: Report) -> None:
-    """`host add` makes these changes at its end, so it was interrupted. The default is last: it ends the advice."""
+def _on_present_drives(survey: Survey, sites: Sequence[Site]) -> list[Site]:
+    """A node that is down counts on the drive that it last reported. But a server's folder may have got a new drive
+    since. So there the node counts on the drive of a running node in its folder, or the old drive would count too."""
+    up = {one.name for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
+    present = {
+        name: site.drive
+        for folder in server_folders(survey.config.base)
+        for site in sites
+        if site.drive and site.name in up.intersection(folder.nodes)
+        for name in {*folder.nodes} - up
+    }
+    return [replace(site, drive=present.get(site.name, site.drive)) for site in sites]
+
+
+async def _advise_copies(survey: Survey, report: Report) -> None:
+    """Name the changes that an interrupted `host add` would have made at its end. The buckets come first, because a
+    change of the default ends this advice."""
+    names = (await survey.shared(read_schemes)).get(Replicated(survey.config.copies), ())
+    buckets = [name for name in names[:ADVISED_MAX] if not await is_chosen(survey.calls, name)]
     command = ("bucket", "set", buckets[0], "--copies=3") if buckets else ("settings", "set", "copies=3")
     which = f"these buckets: {listed(buckets)}" if buckets else "new buckets"
     report.add("advice", f"the hosts could keep three copies, but keep fewer for {which}", *command)
@@ -140,7 +162,8 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_sprea
         survives_drive &= not host_harms
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:
-        lines.append("one drive: no protection against its loss")
+        disks = f"all {len(cluster.disks)} disks are on " if len(cluster.disks) > 1 else ""
+        lines.append(f"{disks}one drive: no protection against its loss")
     elif not is_spread and not host_harms:
         lines.append("no host may be lost yet: the steward is still spreading chunks over the hosts")
     else:

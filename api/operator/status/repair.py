@@ -68,9 +68,9 @@ def _report_counts(
         report.add("fact", f"counting the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
 
 
-def repair_command(survey: Survey) -> tuple[str, ...]:
-    """The command that makes missing replicas, or a place for them; empty if the steward is making them, or if the
-    finding of a disk that takes no writes has the remedy."""
+def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
+    """The command that makes missing replicas, or a place for them. It is empty if the steward is making them or is
+    about to begin, or if the finding of a disk that takes no writes has the remedy."""
     if survey.space is not None and len(taking_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")
     if sum(one.state not in ("full", "read_only") for one in survey.facts.chunkds) < survey.config.copies:
@@ -83,7 +83,9 @@ def repair_command(survey: Survey) -> tuple[str, ...]:
     ):
         return ()
     is_uncounted = (short := survey.facts.under_replicated) is not None and short.chunks is None
-    return () if is_uncounted and survey.workers.steward else ("check", "--repair")
+    if survey.workers.steward and (is_uncounted or not report.is_failing("repair")):
+        return ()
+    return ("check", "--repair")
 
 
 def _repair(progress: RepairProgress) -> RepairFacts:

@@ -30,8 +30,10 @@ from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import Report, Survey, listed
+from api.workers.states import LostObjects
 from cluster.local.restored import restoring_from
 from cluster.text import plural
+from metaraft.protocol.commands.backups import BackupRun
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
@@ -58,28 +60,39 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
         text = f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
-        if backups := (await survey.calls.read_or(ListBackups(), BackupsFound())).full_backups:
-            name, run = min(backups, key=lambda one: one[1].progress.lost_chunks > 0)  # the newest whole one
-            host = host_with_backup(survey, run)
+        recorded = (await survey.calls.read_or(ListBackups(), BackupsFound())).full_backups
+        if backups := _backups_with(lost or LostObjects(), recorded):
+            (name, run), *further = backups
             saved = f"The backup in {name} has the objects up to {iso_second(run.began_ms)}"
-            others = "`trilith check` shows what it lacks"
-            report.add(
-                "degraded", f"{text}. {saved}; {others}", "backup", "check", "--repair", "--from", name, host=host
-            )
+            others = "`trilith check` shows what it lacks" + ", and what the other backups have" * bool(further)
+            words = ("backup", "check", "--repair", "--from", name)
+            report.add("degraded", f"{text}. {saved}; {others}", *words, host=host_with_backup(survey, run))
         else:
             which = "it" if facts.lost_objects and facts.lost_objects.count == 1 else "them"
             advice = f"Upload {which} again, or delete {which}"
+            if recorded:  # a renamed or copied object has the chunks of an older one
+                advice += ". The backups are older, but first see whether the check finds the same content in one"
             if stuck := [one.name for one in survey.statuses if one.bad and one.state in ("full", "read_only")]:
                 advice = f"Keep {which}: a repair may succeed once {listed(stuck)} can be written to"
             report.add("degraded", f"{text}. {advice}", "check")
     if short is not None:
         are_disks_up = len(survey.serving) == len(survey.daemons)  # otherwise the finding of the disk has the remedy
         has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
-        repair = repair_command(survey) if has_remedy else ()
+        repair = repair_command(survey, report) if has_remedy else ()
         is_progress = not repair and all(one.state == "ok" for one in facts.chunkds)
         _report_short(short, report, repair, has_codings=has_codings, is_progress=is_progress)
     report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
     report_repair(survey, space, report)
+
+
+def _backups_with(lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]) -> list[tuple[str, BackupRun]]:
+    """The backups that may have lost objects, the most likely first. `backups` has the newest first.
+
+    A backup that began before an object was written does not have that object. A backup that lacks chunks may have
+    begun after the loss.
+    """
+    later = [(name, run) for name, run in backups if not lost.is_complete or run.revision >= lost.oldest]
+    return sorted(later, key=lambda one: (one[1].revision < lost.newest, one[1].progress.lost_chunks > 0))
 
 
 async def read_sample(survey: Survey) -> ChunksFound:
@@ -90,12 +103,13 @@ async def read_sample(survey: Survey) -> ChunksFound:
 async def read_damaged(survey: Survey) -> list[ListedChunk]:
     """The chunks of which daemons report corrupt or missing files, without the holders of those files."""
     damaged = _damaged(survey)
+    return [_intact(one, damaged) for one in await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))]
 
-    def intact(chunk: ListedChunk) -> ListedChunk:
-        holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
-        return replace(chunk, holders=holders, fragments=tuple(map(intact, chunk.fragments)))
 
-    return [intact(one) for one in await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))]
+def _intact(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
+    """The row of a chunk without the holders of its damaged files."""
+    holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
+    return replace(chunk, holders=holders, fragments=tuple(_intact(one, damaged) for one in chunk.fragments))
 
 
 def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
@@ -151,8 +165,9 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
         """Any other row with few holders is that of a new chunk whose last replica is on its way."""
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
-    suspects = {chunk.place: chunk for chunk in (*reported, *filter(is_suspect, sample))}
-    short, lost, unreachable = _count(suspects.values(), reachable.keys(), damaged)
+    suspects = {chunk.place: chunk for chunk in reported}
+    suspects |= {chunk.place: _intact(chunk, damaged) for chunk in sample if is_suspect(chunk)}
+    short, lost, unreachable = _count(suspects.values(), reachable.keys())
     zones, working = Zones.of(space.disks), reachable.keys() - _read_only(survey)
     survey.is_at_risk = not all(
         zones.keeps(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
@@ -166,7 +181,7 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     short, lost = max(short, stored.chunks or 0), max(lost, stored.lost)
     is_unknown = stored.chunks is None or is_searching or (is_uncounted and not is_complete)
-    is_unknown |= _awaits_count(survey, space)
+    is_unknown |= _awaits_count(survey, space) or len(damaged) > SAMPLE_MAX
     return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
 
 
@@ -182,14 +197,12 @@ def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:
     return are_lost and has_steward and len(disks_in_use(space)) > 1
 
 
-def _count(
-    chunks: Iterable[ListedChunk], reachable: Set[bytes], damaged: Mapping[bytes, Set[bytes]]
-) -> tuple[int, int, int]:
+def _count(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
     """Count the chunks that are not whole on the reachable disks, those that are lost, and those that cannot be read
     without a disk that is down."""
     short = lost = unreachable = 0
     for chunk in chunks:
-        good = [set(file.holders).difference(damaged.get(file.chunk_id, ())) for file in chunk.files]
+        good = [set(file.holders) for file in chunk.files]
         served = redundancy(chunk.scheme, [disks & reachable for disks in good]).state
         is_lost = redundancy(chunk.scheme, good).state == "lost"
         short += served != "whole"

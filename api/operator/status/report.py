@@ -89,6 +89,8 @@ class Memory:
     disk_drives: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     hosts: dict[str, str] = field(default_factory=dict)  # by chunk daemon
     folders: dict[tuple[str, str], str] = field(default_factory=dict)  # by host and node; without a node, the cluster's
+    commands: dict[str, str] = field(default_factory=dict)  # by host: `up`, `server` or `autojoin`
+    disks_when_full: dict[str, set[str]] = field(default_factory=dict)  # by full disk: all disks when it became full
     listed_hosts: list[str] = field(default_factory=list)  # of autojoin, when the list was last readable
     listing_error: str = ""
     listing: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))  # for that list

@@ -126,6 +126,8 @@ class LostSearch:
                 if hits and last != (version := (one.bucket, one.key, one.revision, one.upload_id)):
                     found.count, last = found.count + 1, version
                     found.names = [*found.names, _name(one)][:NAMED_MAX]
+                    found.oldest = min(found.oldest or one.revision, one.revision)
+                    found.newest = max(found.newest, one.revision)
         found.is_complete = True
         self._nodes.workers.lost = found
         return references

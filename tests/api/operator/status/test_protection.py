@@ -33,7 +33,12 @@ def no_host(host: str, why: str) -> str:
 @pytest.mark.parametrize(
     ("layout", "host", "drive", "summary"),
     [
-        (cluster("a1 a1 a1", "a1x a1y a1z"), False, False, ["one drive: no protection against its loss"]),
+        (
+            cluster("a1 a1 a1", "a1x a1y a1z"),
+            False,
+            False,
+            ["all 3 disks are on one drive: no protection against its loss"],
+        ),
         (cluster("a1 a1 a?", "a1x a1y a1z"), False, False, [ONE_HOST]),
         (cluster("a1 a2 a3", "a1x a2y a3z"), False, True, [ONE_HOST, "survives the loss of any one of three drives"]),
         (
