@@ -31,7 +31,7 @@ help:
 	@echo 'make test-full  all other checks, from where it stopped; PARTS=... chooses among those of tests/parts.py'
 	@echo 'make soak MINUTES=60  searches for new faults: fresh seeds, whole sweeps, mutants'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make bench      Trilith beside MinIO, then make bench-tests; MINIO=... runs only these rows of the comparison'
+	@echo 'make bench      Trilith beside other stores, then make bench-tests; MINIO=... runs only these rows of the comparison'
 	@echo 'make bench-tests  the tests that compare costs and speeds'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'

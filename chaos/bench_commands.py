@@ -45,7 +45,7 @@ from chaos.bench.cpu_profile import CAUSES, Profiler
 from chaos.bench.large import run as large
 from chaos.bench.large.steps import STEPS
 from chaos.bench.machine_limits import python_text
-from chaos.bench.minio import tables
+from chaos.bench.minio import other_stores, tables
 from chaos.bench.minio.stores import ROLES
 from chaos.bench.minio.workloads import WORKLOADS, build_client
 from chaos.bench.scaling import Row, Scaling
@@ -154,18 +154,22 @@ def compare_with_minio(
     folder: Path,
     json_file: Path | None,
 ) -> None:
-    """Compare Trilith with MinIO: on one folder, on three hosts with HTTPS, and on one machine.
+    """Compare Trilith with MinIO: on one folder, on four, on three hosts with HTTPS, and on one machine. The table
+    `others` compares it with SeaweedFS and Garage.
 
-    Prints Markdown tables with the chosen rows (default: all). It needs the programs `minio` and `go`, which
-    `make bench` installs. The hosts are network namespaces, which need root.
+    Prints Markdown tables with the chosen rows (default: all). It needs the programs `minio`, `weed`, `garage` and
+    `go`, which `make bench` installs. The hosts are network namespaces, which need root.
     """
     if only and (missing := set(rows) - set(tables.TABLES[only].workloads)):
-        raise click.UsageError(f"Only the table of three hosts has the row {missing.pop()}.")
+        raise click.UsageError(
+            f"The table {only} lacks the row {missing.pop()}; the table of three hosts has all rows."
+        )
     if only in (None, "hosts") and os.geteuid() != 0:
         raise Refused("NoNamespaces", "three hosts are network namespaces, which need root; --table server does not")
     version = output_of("minio", "--version").splitlines()[0]
     client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
-    click.echo(f"{python_text()}\n{version}")
+    others = other_stores.versions() if only in (None, "others") else []
+    click.echo("\n".join([python_text(), version, *others]))
     report = {}
     for name, table in tables.TABLES.items():
         if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
@@ -179,13 +183,15 @@ def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler
 
     def done(row: tables.Row) -> None:
         rows.append(row)
-        ours, theirs = row.trilith, row.minio
-        rates = ours.per_s, theirs.per_s, ours.per_s / theirs.per_s
-        figures = *rates, ours.cpu_ms, theirs.cpu_ms, *ours.cpu_ms_by_role.values()
+        ours = row.trilith
+        rates = ours.per_s, *(one for other in row.others for one in (other.per_s, ours.per_s / other.per_s))
+        figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
         _print_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
 
     click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms for one operation.\n")
-    _print_head("workload", "clients", "Trilith per s", "MinIO per s", "ratio", "Trilith CPU", "MinIO CPU", *ROLES)
+    rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
+    times = [f"{name} CPU" for name in ("Trilith", *table.others)]
+    _print_head("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
     tables.run(folder, table, client, profiler, done)
     if profiler is not None:
         click.echo("\nTrilith's CPU time by cause:\n")

@@ -1,4 +1,4 @@
-"""Starts Trilith and MinIO side by side, on one folder, on one machine with redundancy, or on three hosts."""
+"""Starts Trilith and MinIO side by side, on one folder, on four, on one machine with redundancy, or on three hosts."""
 
 import os
 import secrets
@@ -81,18 +81,25 @@ def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 
 @contextmanager
-def on_one_folder(folder: Path) -> Iterator[tuple[Store, Store]]:
-    """`trilith server` and `minio server`, each on one folder and with HTTP. Raises Unavailable."""
-    *ports, console = free_ports(3)
-    ours, minio = (Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16)) for port in ports)
-    cluster = LocalCluster(folder / "cluster")
-    arguments = f"--console-address=127.0.0.1:{console}", str(cluster.folder)
-    with (
-        _server_process(folder, ours, arguments, (sys.executable, "-P", "-m", "api.cli.main")) as server,
-        _server_process(folder, minio, [f"{folder}/minio-1"]) as process,
-    ):
-        cluster.wait_until(lambda: _is_ready(folder, ours, [server]) and _is_ready(folder, minio, [process]))
-        yield _trilith(ours, [cluster]), _minio(minio, [process])
+def on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
+    """`trilith server` and `minio server`, each on so many folders and with HTTP. Raises Unavailable."""
+    with trilith_server(folder, count) as (trilith, cluster):
+        minio = replace(trilith.access, endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
+        with _server_process(folder, minio, [f"{folder}/minio-{number}" for number in range(1, count + 1)]) as process:
+            cluster.wait_until(lambda: _is_ready(folder, minio, [process]))
+            yield trilith, _minio(minio, [process])
+
+
+@contextmanager
+def trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalCluster]]:
+    """`trilith server` on so many folders, with HTTP. Raises Unavailable."""
+    port, console = free_ports(2)
+    access = Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
+    drives = [folder / f"trilith-{number}" for number in range(1, count + 1)]
+    cluster, arguments = LocalCluster(drives[0]), [f"--console-address=127.0.0.1:{console}", *map(str, drives)]
+    with _server_process(folder, access, arguments, (sys.executable, "-P", "-m", "api.cli.main")) as server:
+        cluster.wait_until(lambda: _is_ready(folder, access, [server]))
+        yield _trilith(access, [cluster]), cluster
 
 
 def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:

@@ -1,32 +1,38 @@
-"""The tables of the comparison. Both stores run all the time, and take turns in each round."""
+"""The tables of the comparison. All stores of a table run all the time, and take turns in each round."""
 
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from chaos.bench.cpu_profile import Profiler
-from chaos.bench.minio.stores import BUCKET, Store, on_one_folder, on_one_machine, on_three_hosts
+from chaos.bench.minio.other_stores import beside_others
+from chaos.bench.minio.stores import BUCKET, Store, on_folders, on_one_machine, on_three_hosts
 from chaos.bench.minio.workloads import WORKLOADS, Speed, measure
 
 
 @dataclass(frozen=True)
 class Table:
-    """How the stores run, and which workloads are measured for how long."""
+    """How the stores run, and which workloads are measured for how long. `stores` yields Trilith and the `others`."""
 
     title: str
-    stores: Callable[[Path], AbstractContextManager[tuple[Store, Store]]]
+    stores: Callable[[Path], AbstractContextManager[Sequence[Store]]]
     workloads: Sequence[str]
+    others: Sequence[str] = ("MinIO",)
     rounds: int = 3
     seconds: float = 3
 
 
 _REPLICATED = [name for name, workload in WORKLOADS.items() if workload.bucket == BUCKET]
+_COMMON = [name for name in _REPLICATED if name not in ("put-trailer", "get-crowd", "connect", "get-huge")]
 TABLES = {
-    "server": Table("`server` on one folder with HTTP", on_one_folder, _REPLICATED),
+    "server": Table("`server` on one folder with HTTP", partial(on_folders, 1), _REPLICATED),
+    "drives": Table("`server` on four folders, coded 2+2, with HTTP", partial(on_folders, 4), _REPLICATED),
     "hosts": Table("Three hosts with HTTPS", on_three_hosts, [*WORKLOADS]),
     "machine": Table("One machine with HTTP", on_one_machine, _REPLICATED),
+    "others": Table("One folder with HTTP, beside other stores", beside_others, _COMMON, ("SeaweedFS", "Garage")),
 }
 
 
@@ -37,19 +43,18 @@ class Row:
     workload: str
     clients: int
     trilith: Speed
-    minio: Speed
+    others: list[Speed]
     causes: dict[str, float] = field(default_factory=dict)
 
 
 def run(folder: Path, table: Table, client: Path, profiler: Profiler | None, done: Callable[[Row], None]) -> None:
-    """Start both stores below `folder`, and call `done` with each row. Raises Refused, Unavailable, OSError."""
-    with tempfile.TemporaryDirectory(dir=folder) as data, table.stores(Path(data).resolve()) as (trilith, minio):
+    """Start the stores below `folder`, and call `done` with each row. Raises Refused, Unavailable, OSError."""
+    with tempfile.TemporaryDirectory(dir=folder) as data, table.stores(Path(data).resolve()) as stores:
+        trilith = stores[0]
         for name in table.workloads:
-            ours, theirs = [], []
-            for _ in range(table.rounds):
-                ours.append(measure(client, trilith, name, table.seconds))
-                theirs.append(measure(client, minio, name, table.seconds))
-            row = Row(WORKLOADS[name].title, WORKLOADS[name].clients, Speed.median_of(ours), Speed.median_of(theirs))
+            rounds = [[measure(client, store, name, table.seconds) for store in stores] for _ in range(table.rounds)]
+            ours, *others = map(Speed.median_of, zip(*rounds, strict=True))
+            row = Row(WORKLOADS[name].title, WORKLOADS[name].clients, ours, others)
             if profiler is not None:  # in a further round, because sampling slows the servers
                 pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
                 measure(client, trilith, name, table.seconds, profiler.recording(pids))

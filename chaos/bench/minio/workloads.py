@@ -18,7 +18,7 @@ from cluster.limits import GIB, KIB, MIB
 
 @dataclass(frozen=True)
 class Workload:
-    """An operation that several clients repeat. The `stored` objects that it reads are written first."""
+    """An operation that several clients repeat. The `stored` objects that it reads or deletes are written first."""
 
     title: str
     operation: str
@@ -36,6 +36,8 @@ WORKLOADS = {
     "get-crowd": Workload("GET 4 KiB", "get", 256, 4 * KIB, 1000),
     "connect": Workload("GET 4 KiB, on a new connection", "connect", 16, 4 * KIB, 1000),
     "head": Workload("HEAD", "head", 16, 4 * KIB, 1000),
+    "delete": Workload("DELETE", "delete", 16, 4 * KIB, 3000),
+    "put-packed": Workload("PUT 64 KiB", "put", 16, 64 * KIB),
     "put-medium": Workload("PUT 1 MiB", "put", 16, MIB),
     "get-medium": Workload("GET 1 MiB", "get", 16, MIB, 64),
     "range": Workload("range of 64 KiB to 1 MiB", "range", 16, 64 * MIB, 1),

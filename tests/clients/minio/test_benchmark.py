@@ -30,14 +30,23 @@ def assert_nothing_is_left(folder):
 
 
 @pytest.mark.bench
-@pytest.mark.parametrize(("table", "rows"), [pytest.param("hosts", 17, marks=NEEDED), ("machine", 15), ("server", 15)])
-def test_each_workload_gets_a_row(table, rows, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("table", "rows", "columns"),
+    [
+        pytest.param("hosts", 19, 11, marks=NEEDED),
+        ("machine", 17, 11),
+        ("server", 17, 11),
+        ("drives", 17, 11),
+        ("others", 13, 14),
+    ],
+)
+def test_each_workload_gets_a_row(table, rows, columns, tmp_path, monkeypatch):
     for name, workload in WORKLOADS.items():
         small = replace(workload, clients=1, stored=min(workload.stored, 1), size=min(workload.size, 20 * 2**20))
         monkeypatch.setitem(WORKLOADS, name, small)
     done = compare(tmp_path, f"--table={table}")
     assert done.exit_code == 0, done.output
-    assert [line.count("|") for line in done.output.splitlines() if line.startswith("|")] == [12] * (2 + rows)
+    assert [line.count("|") for line in done.output.splitlines() if line.startswith("|")] == [columns + 1] * (2 + rows)
     assert_nothing_is_left(tmp_path)
 
 

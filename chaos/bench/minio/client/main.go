@@ -39,7 +39,7 @@ var (
 	endpoint  = flag.String("endpoint", "", "URL of the store")
 	bucket    = flag.String("bucket", "", "bucket, which is created if it is missing")
 	prefix    = flag.String("prefix", "", "start of the keys that the operation writes")
-	operation = flag.String("operation", "", "put, trailer, parts, get, connect, range, head or mixed")
+	operation = flag.String("operation", "", "put, trailer, parts, get, connect, range, head, delete or mixed")
 	clients   = flag.Int("clients", 1, "number of loops")
 	size      = flag.Int64("size", 4096, "bytes of each object")
 	stored    = flag.Int64("stored", 0, "number of objects to store first")
@@ -47,7 +47,7 @@ var (
 
 	operations = map[string]func(number int64){
 		"put": put, "trailer": putWithTrailer, "parts": putParts,
-		"get": get, "connect": get, "range": getRange, "head": head, "mixed": mixed,
+		"get": get, "connect": get, "range": getRange, "head": head, "delete": remove, "mixed": mixed,
 	}
 
 	ctx       = context.Background()
@@ -70,6 +70,9 @@ func main() {
 	fmt.Scanln()
 	began := time.Now()
 	count := repeat(*clients, operations[*operation], func(number int64) bool {
+		if *operation == "delete" && number >= *stored {
+			return false
+		}
 		return number == 0 || time.Since(began) < *duration
 	})
 	fmt.Println(count, time.Since(began).Seconds())
@@ -92,9 +95,11 @@ func connect() {
 }
 
 // store writes the objects that the operation reads, unless an earlier round has. It then reads each object once, so
-// that no store begins with a cold cache.
+// that no store begins with a cold cache. The objects to delete are written in each round.
 func store() {
-	if _, err := client.StatObject(ctx, *bucket, key(0), minio.StatObjectOptions{}); err != nil {
+	if *operation == "delete" {
+		repeat(16, put, func(number int64) bool { return number < *stored })
+	} else if _, err := client.StatObject(ctx, *bucket, key(0), minio.StatObjectOptions{}); err != nil {
 		for _, do := range []func(int64){put, get} {
 			repeat(16, do, func(number int64) bool { return number < *stored })
 		}
@@ -119,7 +124,7 @@ func repeat(loops int, do func(int64), continues func(int64) bool) int64 {
 
 // key spreads the objects that are read over four folders. Workloads of one size share these objects.
 func key(number int64) string {
-	if *stored == 0 {
+	if *stored == 0 || *operation == "delete" {
 		return fmt.Sprintf("%s/%d", *prefix, number)
 	}
 	return fmt.Sprintf("stored-%d/%d/%06d", *size, number%*stored%4, number%*stored)
@@ -196,6 +201,10 @@ func download(key string, options minio.GetObjectOptions, length int64) {
 
 func head(number int64) {
 	must(client.StatObject(ctx, *bucket, key(number), minio.StatObjectOptions{}))
+}
+
+func remove(number int64) {
+	check(client.RemoveObject(ctx, *bucket, key(number), minio.RemoveObjectOptions{}))
 }
 
 // mixed is 45 % GET, 30 % HEAD, 15 % PUT, and 10 % a PUT followed by its DELETE.

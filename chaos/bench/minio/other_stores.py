@@ -1,0 +1,122 @@
+"""Starts Trilith beside SeaweedFS and Garage. Each stores one copy in one folder, and listens only on loopback.
+
+Garage syncs its data and its metadata, which is not its default. SeaweedFS responds before it syncs.
+"""
+
+import json
+import os
+import secrets
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from chaos.bench.minio.stores import BUCKET, Store, trilith_server
+from chaos.bench.servers import Servers
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.programs import output_of
+from cluster.errors import TrilithError, Unavailable
+from cluster.ports import free_ports
+
+_WEED_PORTS = ("s3", "master", "volume", "filer")
+
+
+def versions() -> list[str]:
+    """The releases of both programs. Raises Refused if a program is missing."""
+    return [
+        f"SeaweedFS {output_of('weed', 'version').splitlines()[0]}",
+        output_of("garage", "--version").split(" [")[0],
+    ]
+
+
+@contextmanager
+def beside_others(folder: Path) -> Iterator[tuple[Store, Store, Store]]:
+    """The three stores with HTTP. Raises Unavailable, and Refused (ProgramFailed)."""
+    with (
+        trilith_server(folder, 1) as (trilith, cluster),
+        _seaweedfs(folder / "seaweedfs", cluster) as seaweedfs,
+        _garage(folder / "garage", cluster) as garage,
+    ):
+        yield trilith, seaweedfs, garage
+
+
+@contextmanager
+def _seaweedfs(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
+    ports = free_ports(2 * len(_WEED_PORTS))
+    access = Access(f"http://127.0.0.1:{ports[0]}", "benchmark", secrets.token_hex(16))
+    keys = {"accessKey": access.access_key, "secretKey": access.secret_key}
+    folder.mkdir()
+    (config := folder / "s3.json").write_text(
+        json.dumps({"identities": [{"name": "benchmark", "credentials": [keys], "actions": ["Admin"]}]})
+    )
+    line = ["weed", "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]
+    line += ["-volume.max=0", "-master.volumeSizeLimitMB=1024", "-s3", f"-s3.config={config}", "-s3.port.iceberg=0"]
+    for name, port, grpc in zip(_WEED_PORTS, ports[::2], ports[1::2], strict=True):
+        line += f"-{name}.port={port}", f"-{name}.port.grpc={grpc}"
+    with _running("SeaweedFS", line, folder, access) as (store, process):
+        waiter.wait_until(lambda: _takes_objects(store, process, folder))
+        yield store
+
+
+@contextmanager
+def _garage(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
+    port, rpc = free_ports(2)
+    access = Access(f"http://127.0.0.1:{port}", f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
+    folder.mkdir()
+    (config := folder / "garage.toml").write_text(
+        f'metadata_dir = "{folder}/meta"\ndata_dir = "{folder}/data"\ndb_engine = "lmdb"\n'
+        'metadata_fsync = true\ndata_fsync = true\ncompression_level = "none"\nreplication_factor = 1\n'
+        f'rpc_bind_addr = "127.0.0.1:{rpc}"\nrpc_public_addr = "127.0.0.1:{rpc}"\n'
+        f'rpc_secret = "{secrets.token_hex(32)}"\n'
+        f'[s3_api]\ns3_region = "us-east-1"\napi_bind_addr = "127.0.0.1:{port}"\n'
+    )
+    garage = "garage", f"--config={config}"
+    with _running("Garage", [*garage, "server"], folder, access) as (store, process):
+        waiter.wait_until(lambda: _answers(store, process, folder))
+        node = output_of(*garage, "node", "id", "--quiet").partition("@")[0]
+        output_of(*garage, "layout", "assign", "--zone=one", "--capacity=1T", node)
+        output_of(*garage, "layout", "apply", "--version=1")
+        output_of(*garage, "key", "import", "--yes", access.access_key, access.secret_key)
+        output_of(*garage, "key", "allow", "--create-bucket", access.access_key)
+        waiter.wait_until(lambda: _takes_objects(store, process, folder))
+        yield store
+
+
+@contextmanager
+def _running(
+    name: str, line: list[str], folder: Path, access: Access
+) -> Iterator[tuple[Store, subprocess.Popen[bytes]]]:
+    environ = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUST_LOG": "warn"}
+    with (
+        (folder / "server.log").open("w") as log,
+        subprocess.Popen(line, env=environ, cwd=folder, stdout=log, stderr=log) as process,  # noqa: S603 - our own
+    ):
+        try:
+            yield Store(name, access, lambda: {"server": Servers((process.pid,))}), process
+        finally:
+            process.kill()
+
+
+def _answers(store: Store, process: subprocess.Popen[bytes], folder: Path) -> bool:
+    """Whether the store's port is open. Raises Unavailable (BenchmarkFailed) if its process has ended."""
+    if process.poll() is not None:
+        raise Unavailable(
+            "BenchmarkFailed", f"{store.name} did not start: {(folder / 'server.log').read_text()[-1000:]}"
+        )
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", int(store.access.endpoint.rpartition(":")[2]))) == 0
+
+
+def _takes_objects(store: Store, process: subprocess.Popen[bytes], folder: Path) -> bool:
+    if not _answers(store, process, folder):
+        return False
+    with S3Client(store.access) as client:
+        with suppress(TrilithError):  # an earlier attempt may have created the bucket
+            client.send("PUT", f"/{BUCKET}", b"", {}).body()
+        with suppress(TrilithError):
+            client.send("PUT", f"/{BUCKET}/ready", bytes(100_000), {}).body()
+            return True
+    return False
