@@ -1,6 +1,7 @@
 # A cluster in one container: docker build -t trilith . && docker run -p 9000:9000 -v store:/data trilith
 # Dockerfile is a copy of Containerfile, because Docker looks for no other name.
-ARG BASE=docker.io/library/python:3.13-slim
+# The newest Python for which lmdb has a wheel. Python 3.13 works too, and serves small requests more slowly.
+ARG BASE=docker.io/library/python:3.14-slim
 
 # The libraries have their own layer, which is built again only if their list changes.
 FROM ${BASE} AS requirements

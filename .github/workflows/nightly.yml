@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:
-      image: python:3.13-bookworm # .ci/packages names the packages of Debian 12
+      image: python:3.14-bookworm # the Python of the images; .ci/packages names the packages of Debian 12
       # The tests make namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
     steps:
