@@ -20,6 +20,7 @@ from chunkd.protocol.pieces import piece_buffer
 from chunkd.requests import check_disk, chunk_name, chunk_names, covered_range, decode
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
+from chunkd.store.writer import NewChunk
 from chunkd.threads import Threads
 from cluster.config import ChunkdConfig, Config, address
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -73,14 +74,13 @@ class BackgroundTransfers:
         source = self._source(body.source, body.address)
         async with self._budget.transfer("in", request.deadline) as until:
             found = await source.fetch_many(body.ids, deadline=until, space=request.space)
-            chunks = [(name, *one) for name, one in zip(names, found, strict=True) if not isinstance(one, TrilithError)]
+            pairs = zip(names, found, strict=True)
+            chunks = [NewChunk(name, *one) for name, one in pairs if not isinstance(one, TrilithError)]
             stored = iter(await self._put_many(chunks, body.seen, until))
         errors = [one if isinstance(one, TrilithError) else next(stored) for one in found]
         return _encode([None if error is None else error.to_wire() for error in errors])
 
-    async def _put_many(
-        self, chunks: Sequence[tuple[Name, memoryview, bytes]], seen: int, until: float
-    ) -> list[TrilithError | None]:
+    async def _put_many(self, chunks: Sequence[NewChunk], seen: int, until: float) -> list[TrilithError | None]:
         errors: list[TrilithError | None] = []
         per_turn = messages.BATCH_CHUNKS_MAX if self._store.packs.is_enabled else FILES_PER_TURN
         try:

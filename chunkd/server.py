@@ -113,8 +113,10 @@ class ChunkServer:
                 inline={
                     Method.STATUS: self._not_for_daemons(self._status_nowait),
                     Method.PUT_SMALL: self._not_for_daemons(self._transfers.put_small_nowait),
+                    Method.PUT_SHARED: self._not_for_daemons(self._transfers.put_shared_nowait),
                     Method.GET_SMALL: self._transfers.get_small_nowait,
                 },
+                with_file=(Method.PUT_SHARED,),
                 transfers={
                     Method.PUT: self._not_for_daemons(self._transfers.put),
                     Method.GET: self._transfers.get,

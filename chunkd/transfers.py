@@ -2,11 +2,11 @@
 
 At most `limits.transfers_max` transfers run at once, and further transfers are refused. Gets have half that number
 in any case, because puts never end on a frozen file system. A thread hashes and writes the bytes of a put, from a
-buffer or from the client's shared memory. A cancelled request leaves no file behind.
+buffer or from the client's shared memory. Chunks that arrive whole are stored in groups (`chunkd.put_groups`). A
+cancelled request leaves no temporary file behind.
 """
 
 import mmap
-import os
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -18,17 +18,18 @@ from chunkd.background import BackgroundTransfers
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
+from chunkd.put_groups import PutGroups
 from chunkd.requests import check_disk, chunk_name, covered_range, decode
-from chunkd.small_puts import SmallPuts
 from chunkd.store.reader import FileChunk, OpenChunk
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
-from chunkd.store.writer import ChunkWriter
+from chunkd.store.writer import ChunkWriter, NewChunk
 from chunkd.threads import ClientThreads, Threads
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from cluster.memory import memory_budget
+from cluster.rpc.client import FILE_NOT_TAKEN
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 from cluster.tasks import move_on_after_running
@@ -56,7 +57,10 @@ class Transfers:
         self._limits = config.limits
         self._threads = ClientThreads(threads)
         self._all_threads = threads
-        self._small = SmallPuts(store, threads)
+        self._small, self._large = (
+            PutGroups(store, threads),
+            PutGroups(store, threads),
+        )  # no small put waits for a large
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
@@ -64,7 +68,7 @@ class Transfers:
         self._large_left = memory_budget.count(4 * self._large_bytes, 2 * self._limits.transfers_max)
         self._buffers: list[memoryview] = []
         # A disk that stalls holds shared memory after its client has given up and replaced that memory.
-        self._mappings_left = memory_budget.count(2 * CHUNK_BYTES, self._limits.transfers_max)
+        self._mappable_bytes = memory_budget.size(1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES)
 
     async def drain(self) -> None:
         """Refuse new transfers and wait a limited time for running ones."""
@@ -87,11 +91,11 @@ class Transfers:
         name = chunk_name(request, body.chunk_id)
         with self._counted():
             if body.length <= messages.EAGER_BYTES_MAX:
-                await self._put_at_once(stream, name, body)
+                await self._put_at_once(stream, name, body, request.peer.name)
                 await stream.send_response(b"")
                 return
             if body.is_sent and self._large_left and body.length <= self._large_bytes:
-                await self._put_at_once(stream, name, body)
+                await self._put_at_once(stream, name, body, request.peer.name)
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
@@ -99,29 +103,41 @@ class Transfers:
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             writer.cached = body.cached
-            # if all threads are busy, the chunk's memory would be held until one is free
-            as_file = body.as_file and stream.passes_files and self._threads.can_write and self._mappings_left > 0
-            self._mappings_left -= as_file
             try:
-                await stream.send_response(_encode(messages.PutResponse(needed=True, as_file=as_file)))
-                if as_file:
-                    await self._receive_shared(stream, writer, body)
-                else:
-                    await self._receive(stream, writer, body.seen)
+                await stream.send_response(_encode(messages.PutResponse(needed=True)))
+                await self._receive(stream, writer, body.seen)
             finally:
-                self._mappings_left += as_file
                 await self._discard(writer)
             await stream.send_response(b"")
 
     def put_small_nowait(self, request: Request, reply: Reply) -> None:
-        """PUT_SMALL as part of a group. Raises WouldBlock as `SmallPuts.put_nowait` does."""
+        """PUT_SMALL as part of a group. Raises WouldBlock if no thread is free."""
         name, body = self._small_put(request)
         self._check_room()
-        on_end = partial(self._end_small_put, reply)
-        self._small.put_nowait((name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end)
+        on_end = partial(self._end_call, reply, 0)
+        self._small.put_nowait(
+            NewChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
+        )
         self.count += 1
 
-    def _end_small_put(self, reply: Reply, error: TrilithError | None) -> None:
+    def put_shared_nowait(self, request: Request, reply: Reply) -> None:
+        """PUT_SHARED. Raises Unavailable (FileNotTaken) instead of holding the client's memory during a wait."""
+        body = decode(request, messages.SharedPutRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        name, size = chunk_name(request, body.chunk_id), body.length
+        self._check_room()
+        if not 0 < size <= CHUNK_BYTES or (body.data and size % BLOCK_BYTES):
+            raise Refused("BadMemory", f"{size} bytes of memory are no chunk, or no whole blocks before a tail")
+        if request.file is None or size > self._mappable_bytes or not self._threads.can_write:
+            raise Unavailable(FILE_NOT_TAKEN, "the daemon takes no shared memory now")
+        data = memoryview(map_passed_file(request.file, size, body.offset))
+        chunk, on_end = NewChunk(name, data, body.hashes, body.cached, body.data), partial(self._end_call, reply, size)
+        self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
+        self._mappable_bytes -= size
+        self.count += 1
+
+    def _end_call(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
+        self._mappable_bytes += mapped_bytes
         self._note_ended()
         if error is None:
             reply.ok(b"")
@@ -141,13 +157,16 @@ class Transfers:
         _check_small(len(body.data))
         return chunk_name(request, body.chunk_id), body
 
-    async def _put_at_once(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
+    async def _put_at_once(self, stream: TransferStream, name: Name, body: messages.PutRequest, peer: str) -> None:
         """Receive a chunk that fits into one buffer, and store it in one thread call."""
         cached = body.cached or body.length <= messages.EAGER_BYTES_MAX
         with self._buffer(is_direct=not cached) as buffer:
             piece = buffer[: body.length]
             await stream.receive_raw_into(piece)
-            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen, cached)
+            try:
+                await self._large.put(NewChunk(name, piece, body.hashes, cached), body.seen, peer, body.uploads)
+            except trio.WouldBlock:
+                await self._threads.write(self._store.put, name, piece, body.hashes, body.seen, cached)
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
         """Receive a chunk in turns with a thread that hashes and writes. Meanwhile the kernel goes on receiving."""
@@ -159,27 +178,6 @@ class Transfers:
                 left -= len(buffer)
             await stream.receive_raw_into(buffer[:left])
             await self._threads.write(self._write_last, writer, buffer[:left], seen)
-
-    async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, body: messages.PutRequest) -> None:
-        """Receive the client's shared memory, and write the chunk from that memory in one thread call."""
-        file = await stream.receive_file()
-        try:
-            await self._threads.write(self._write_shared, writer, file, body)
-        finally:
-            os.close(file)
-
-    def _write_shared(self, writer: ChunkWriter, file: int, body: messages.PutRequest) -> None:
-        """Write a chunk from the client's memory."""
-        shared = writer.length - len(body.tail)
-        if shared <= 0 or (body.tail and shared % BLOCK_BYTES):
-            raise Refused("BadMemory", f"a tail must follow whole blocks, not {shared} bytes")
-        data = memoryview(map_passed_file(file, shared, body.file_offset))
-        step = PIECE_BYTES if writer.cached else shared  # each direct write waits for the disk
-        for start in range(0, shared, step):
-            writer.write(data[start : start + step])
-        if body.tail:
-            writer.write(memoryview(body.tail))
-        self._store.finish(writer, body.seen)
 
     def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
         writer.write(piece)

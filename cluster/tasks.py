@@ -95,12 +95,17 @@ async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
     return await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)  # type: ignore[no-any-return]
 
 
+async def take_token(limiter: trio.CapacityLimiter) -> None:
+    """As `limiter.acquire`, without a pass through the event loop if a token is free."""
+    try:
+        limiter.acquire_nowait()
+    except trio.WouldBlock:
+        await limiter.acquire()
+
+
 async def in_limited_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
     """As `in_thread`, with a token of the limiter."""
-    if limiter.available_tokens:
-        limiter.acquire_nowait()  # saves a pass through the event loop
-    else:
-        await limiter.acquire()
+    await take_token(limiter)
     try:
         return await in_thread(call, *arguments)
     finally:

@@ -8,13 +8,15 @@ upload waits for memory. A committed chunk whose files are not where they belong
 With two zones, one zone alone can make a chunk durable. The upload still waits for its files in the other zone, unless
 their disks are failing, or stay silent for `DOWN_S`.
 
-A small replica is sent by a call without a task. That call has a copy of the bytes, so it is never cancelled.
+A small file, and a file for a daemon on this host, is sent by a call without a task. The call of a small file has a
+copy of the bytes, so it is never cancelled.
 """
 
 import abc
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextvars import copy_context
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 from weakref import WeakSet
 
@@ -26,11 +28,13 @@ from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.write_targets import refusal
 from api.http.records import record
-from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.client import ChunkClient, NewFile
 from chunkd.protocol.failure_detector import DOWN_S
+from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
+from cluster.rpc.client import FILE_NOT_TAKEN, Call
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
@@ -51,7 +55,9 @@ class Resources:
     `threads` limits the threads that compute chunk ids and parity. `digesting` limits those that compute digests; it
     leaves a core for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks
     with files still in flight, oldest first. `small_uploads` has the uploads of one small chunk from the arrival of
-    their bytes to their commit, so a client that stalls does not count.
+    their bytes to their commit, so a client that stalls does not count. `large_uploads` has the uploads that have
+    outgrown their first buffer, until their commit and for about a second at most. The daemons form groups by the
+    numbers of these uploads (`chunkd.put_groups`).
     """
 
     nodes: Nodes
@@ -64,6 +70,7 @@ class Resources:
     short: ShortReports
     stragglers: "dict[ChunkUpload, None]"
     small_uploads: WeakSet[object] = field(default_factory=WeakSet)
+    large_uploads: WeakSet[object] = field(default_factory=WeakSet)
 
 
 @record
@@ -111,12 +118,13 @@ class ChunkUpload(abc.ABC):
         best = shared.nodes.for_put(chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS, scheme.per_drive)
         self._usable = {node.disk_id: node for node in best}
         self._failing = shared.nodes.failing(self._usable)
-        self._uploads_per_disk = len(shared.small_uploads) * scheme.disks // max(1, len(self._zones.by_disk))
+        similar = shared.small_uploads if chunk.size <= CALL_BYTES_MAX else shared.large_uploads
+        self._uploads_per_disk = len(similar) * scheme.disks // max(1, len(self._zones.by_disk))
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
-        self._running: dict[Put, trio.CancelScope | None] = {}  # None for a call without a task
+        self._running: dict[Put, trio.CancelScope | Call | None] = {}  # None for the call of a small file
         self._errors: list[str] = []
         self._full: list[bytes] = []
         self._decided = trio.Event()
@@ -144,19 +152,11 @@ class ChunkUpload(abc.ABC):
 
     def drop(self) -> None:
         """Cancel the transfers in flight, and start no others."""
-        self._usable.clear()
-        for scope in self._running.values():
-            if scope is not None:
-                scope.cancel()
-        self._maybe_release()
+        self._end_by(-inf)
 
     def hurry(self) -> None:
         """As `drop`, but transfers to healthy disks may run until `STRAGGLER_S` after the chunk was durable."""
-        self._usable.clear()
-        for put, scope in self._running.items():
-            if scope is not None:
-                scope.deadline = self._durable_at + (0 if put.disk_id in self._failing else STRAGGLER_S)
-        self._maybe_release()
+        self._end_by(self._durable_at + STRAGGLER_S)
 
     def for_commit(self) -> StoredChunk:
         """The chunk with all acknowledgements so far."""
@@ -203,14 +203,8 @@ class ChunkUpload(abc.ABC):
         """Why the chunk cannot become durable, and the disks that have taken or would take a file."""
 
     @abc.abstractmethod
-    async def _send(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> None:
-        """Store one file. Raises as `ChunkClient.put`."""
-
-    def _maybe_send_nowait(
-        self, _node: ChunkClient, _chunk: NamedChunk, _on_end: Callable[[TrilithError | None], None], /
-    ) -> bool:
-        """As `ChunkClient.maybe_put_nowait`."""
-        return False
+    def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
+        """What a put stores."""
 
     @abc.abstractmethod
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
@@ -281,6 +275,17 @@ class ChunkUpload(abc.ABC):
         self._both_zones = None
         self._proceed()
 
+    def _end_by(self, healthy_at: float) -> None:
+        """Start no further transfers. Cancel those to failing disks at once, and the others at this time."""
+        self._usable.clear()
+        for put, transfer in self._running.items():
+            deadline = -inf if put.disk_id in self._failing else healthy_at
+            if isinstance(transfer, Call):
+                transfer.end_by(deadline)
+            elif transfer is not None:
+                transfer.deadline = min(transfer.deadline, deadline)
+        self._maybe_release()
+
     def _maybe_release(self) -> None:
         if not self._usable and self._chunk is not None and set(self._running.values()) <= {None}:
             self._chunk.buffer.release()
@@ -289,33 +294,63 @@ class ChunkUpload(abc.ABC):
 
     def _start_put(self, node: ChunkClient, put: Put) -> None:
         assert self._chunk is not None
-        began = trio.current_time()
+        new, began = self._file(self._chunk, put), trio.current_time()
         run = copy_context().run  # so that a put that replaces this one counts for the same caller
-        if self._maybe_send_nowait(node, self._chunk, lambda error: run(self._end_call, node, put, began, error)):
-            self._running[put] = None
+        call = node.maybe_put_nowait(
+            new,
+            lambda error: run(self._end_call, node, put, began, error),
+            seen=self._seen,
+            deadline=self._deadline,
+            trace_id=self._trace_id,
+            space=self._space,
+            uploads=self._uploads_per_disk,
+        )
+        if call is None:
+            self._start_task(node, new, put, began, inf)
         else:
-            self._running[put] = scope = trio.CancelScope()
-            self._shared.nursery.start_soon(self._put, node, self._chunk, put, began, scope)
+            self._running[put] = call if self.files[put.number][1] > CALL_BYTES_MAX else None
 
     def _end_call(self, node: ChunkClient, put: Put, began: float, error: TrilithError | None) -> None:
+        failed, call = error is not None, self._running[put]
         if error is not None:
-            self._note_error(node, put, error)
-            if self._shared.nursery.cancel_scope.cancel_called:  # the writer has ended, and starts no tasks
+            if has_ended := self._shared.nursery.cancel_scope.cancel_called:  # the writer starts no more tasks
                 self._usable.clear()
-        self._end_put(node, put, began, acked=error is None, failed=error is not None)
+            if call is not None:
+                assert self._chunk is not None, "a call with shared memory holds the buffer"
+                if error.code == FILE_NOT_TAKEN and not has_ended:
+                    new = self._file(self._chunk, put)._replace(file=None)
+                    self._start_task(node, new, put, began, inf if self._usable else call.deadline)
+                    return
+                self._chunk.buffer.keep_contents()  # the daemon may still read the shared memory
+                failed = bool(self._usable) or error.code != "DeadlineExceeded"  # otherwise `_end_by` has cancelled it
+            if failed:
+                self._note_error(node, put, error)
+        self._end_put(node, put, began, acked=error is None, failed=failed)
 
-    async def _put(self, node: ChunkClient, chunk: NamedChunk, put: Put, began: float, scope: trio.CancelScope) -> None:
+    def _start_task(self, node: ChunkClient, new: NewFile, put: Put, began: float, cancelled_at: float) -> None:
+        self._running[put] = scope = trio.CancelScope(deadline=cancelled_at)
+        self._shared.nursery.start_soon(self._put, node, new, put, began, scope)
+
+    async def _put(self, node: ChunkClient, new: NewFile, put: Put, began: float, scope: trio.CancelScope) -> None:
         acked = failed = False  # both stay false if the put is cancelled
         try:
             with scope:
-                await self._send(node, chunk, put)
+                await node.put(
+                    **new._asdict(),
+                    seen=self._seen,
+                    deadline=self._deadline,
+                    trace_id=self._trace_id,
+                    space=self._space,
+                    uploads=self._uploads_per_disk,
+                )
                 acked = True
         except Exception as error:  # noqa: BLE001 - a bug in a single put must not end all requests of the process
             failed = True
             self._note_error(node, put, error)
         finally:
-            if not acked and node.on_this_host:
-                chunk.buffer.keep_contents()  # the daemon may still read the shared memory
+            if not acked and node.on_this_host and new.file is not None:
+                assert self._chunk is not None, "a task holds the buffer"
+                self._chunk.buffer.keep_contents()  # the daemon may still read the shared memory
             self._end_put(node, put, began, acked=acked, failed=failed)
 
     def _end_put(self, node: ChunkClient, put: Put, began: float, *, acked: bool, failed: bool) -> None:

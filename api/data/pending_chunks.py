@@ -120,12 +120,14 @@ class PendingChunks:
     def committed(self) -> None:
         """Note that the last `for_commit()` is committed. Later acknowledgements are reported separately."""
         self._shared.small_uploads.discard(self)
+        self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.committed()
 
     def drop(self, *, is_refused: bool) -> None:
         """Cancel all transfers, because the upload has failed. If it was refused, nothing was committed."""
         self._shared.small_uploads.discard(self)
+        self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():
             chunk.abandon(is_refused=is_refused)
 

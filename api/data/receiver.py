@@ -1,14 +1,16 @@
 """Receives one body: packets into buffers, buffers into chunks, chunks to disks, all bytes into digests.
 
-The request's task copies packets into buffers. Slower work runs in tasks of the writer's nursery. At most
+The request's task copies packets into buffers, and stores the last chunk. Work that must go on meanwhile runs in tasks
+of the writer's nursery, so a body of up to `_ONE_JOB_BYTES` needs no task, and at most one job of a thread. At most
 `limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
-ends the request. A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an
-upload has held a buffer for long while other transfers wait, it stores the bytes so far as a shorter chunk.
-While memory is short, its next chunks then get buffers that it can fill in time.
+ends the request.
+
+A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an upload has held a
+buffer for long while other transfers wait, it stores the bytes so far as a shorter chunk. While memory is short, its
+next chunks then get buffers that it can fill in time.
 Digests are of the plain bytes. A chunk is then compressed, encrypted, named and coded, in that order.
 """
 
-from collections import deque
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from functools import partial
 from math import inf
@@ -25,7 +27,7 @@ from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.tasks import in_limited_thread, in_thread
+from cluster.tasks import in_limited_thread, in_thread, take_token
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
@@ -35,11 +37,13 @@ _DIGEST_BYTES = MIB
 They take about 3 ms, so the cost of the switch to the thread does not matter.
 """
 
-_NAMED_INLINE_BYTES = 256 * KIB
-"""A chunk up to this size is hashed without a thread.
+_ONE_JOB_BYTES = 2 * MIB
+"""A body up to this size is digested while its chunk is on the way to the disks, and on the event loop if all
+threads are busy. A chunk up to this size is named without a thread, which takes BLAKE3 under 1 ms. A thread would
+wait for the interpreter's lock after each block."""
 
-BLAKE3 takes about 80 us for it, as long as a switch to a thread.
-"""
+_ENCRYPTED_INLINE_BYTES = 256 * KIB
+"""A chunk up to this size is encrypted without a thread, which takes about as long as a switch to a thread."""
 
 _COMPRESSED_INLINE_BYTES = 64 * KIB
 """A chunk up to this size is compressed without a thread (chosen)."""
@@ -98,8 +102,8 @@ class BodyReceiver:
         self._size = 0
         self._announced: int | None = None
         self._digester = Digester(algorithms)
-        self._to_digest: deque[tuple[Buffer, int, int]] = deque()
-        self._digesting = False
+        self._to_digest: list[tuple[Buffer, int, int]] = []
+        self._is_digesting = self._digests_ahead = False
         self._digested = 0
         self._progress = trio.lowlevel.ParkingLot()
         self._refs: list[ChunkRef | None] = []
@@ -122,7 +126,7 @@ class BodyReceiver:
         self._announced = size
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
-        if size is not None and size <= INLINE_BYTES:  # it waits for no task, so no failure has to cancel it
+        if size is not None and size <= _ONE_JOB_BYTES:  # a failure of a task would save little of it
             await self._expect_chunks()
             return await self._receive(body, size)
         with trio.CancelScope() as self._scope:
@@ -140,11 +144,14 @@ class BodyReceiver:
         if self._buffer is not None:
             self._buffer.release()
             self._buffer = None
+        while self._to_digest:
+            self._to_digest.pop()[0].release()
 
     def renew_if_long(self) -> None:
         """Begin to renew the chunks of an upload that takes long."""
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
+            self._shared.large_uploads.discard(self._pending)
             self._spawn(self._pending.renew_forever)
 
     def maybe_cut_nowait(self) -> bool:
@@ -181,6 +188,7 @@ class BodyReceiver:
             self._digester.update(inline)
             if self._key is not None:
                 inline = self._key.apply(0, inline)
+        assert inline is not None or self._digested == self._size, "not all bytes are digested"
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
         return Received(self._size, self._digester.digests(), inline, chunks, self._compressed)
@@ -196,9 +204,10 @@ class BodyReceiver:
         inline = self._inline_max >= 0 if size is None else size <= self._inline_max
         async for packet in body:
             self._size += len(packet)
-            if size is not None and self._size > size:
+            if size is None:
+                check_size(self._limits, self._size)
+            elif self._size > size:
                 raise Refused("IncompleteBody", f"the body is longer than the {size} bytes that were announced")
-            check_size(self._limits, self._size)
             if not inline:
                 await self._take(memoryview(packet))
                 continue
@@ -223,8 +232,11 @@ class BodyReceiver:
             data = data[len(part) :]
             buffer.view[self._filled : self._filled + len(part)] = part
             self._filled += len(part)
-            if self._filled - self._submitted >= _DIGEST_BYTES:
+            if self._scope is not None and self._filled - self._submitted >= _DIGEST_BYTES:
                 self._submit()
+                if self._to_digest and not self._digests_ahead:
+                    self._digests_ahead = True
+                    self._spawn(self._digest_ahead)
             if self._filled == self._cut_at:
                 self._paced_bytes = min(CHUNK_BYTES, 2 * self._cut_at)
                 self._cut_nowait()
@@ -245,6 +257,8 @@ class BodyReceiver:
         assert not self._submitted, "a small buffer is not digested before it is cut"
         if trio.current_time() > self._held_since + HELD_S / 2:
             self._paced_bytes = MIB
+        if not self._refs and self._renew_after < inf:
+            self._shared.large_uploads.add(self._pending)
         self._held_since = inf  # the small buffer must not be cut during the wait
         length = self._cut_at = self._chunk_length()
         if self._announced is not None:
@@ -290,37 +304,53 @@ class BodyReceiver:
         return partial(self._store, buffer, length, len(self._refs) - 1, self._digest_until)
 
     def _submit(self) -> None:
-        """Digest the bytes that came since the last call, here or in a thread."""
+        """Digest the bytes that came since the last call if they are few, and otherwise leave them to `_digest`."""
         buffer, start, stop = self._buffer, self._submitted, self._filled
         assert buffer is not None
         self._submitted = stop
         self._digest_until += stop - start
         if start == stop:
             return
-        if stop - start <= INLINE_BYTES and not self._to_digest and not self._digesting:
+        is_next = not self._to_digest and not self._is_digesting
+        self._to_digest.append((buffer.keep(), start, stop))
+        if is_next and stop - start <= INLINE_BYTES:
+            self._digest_here()
+
+    async def _digest_ahead(self) -> None:
+        await self._digest(inf)
+        self._digests_ahead = False
+
+    async def _digest(self, until: float) -> None:
+        """Have the body digested up to this offset, as far as it is submitted. One task at a time does the work."""
+        while self._digested < until and (self._to_digest or self._is_digesting):
+            if self._is_digesting:
+                await self._progress.park()
+                continue
+            if self._scope is None and not self._shared.digesting.available_tokens:
+                self._digest_here()  # a wait would leave this core idle while the threads are the bottleneck
+                return
+            self._is_digesting = True
+            taken: list[tuple[Buffer, int, int]] = []
+            try:
+                await take_token(self._shared.digesting)
+                try:  # one turn takes all waiting bytes, so uploads finish one by one
+                    taken, self._to_digest = self._to_digest, []
+                    await in_thread(self._digest_all, views := [one.view[start:stop] for one, start, stop in taken])
+                    self._digested += sum(map(len, views))
+                finally:
+                    self._shared.digesting.release()
+            finally:
+                self._is_digesting = False
+                for buffer, _, _ in taken:
+                    buffer.release()
+                self._progress.unpark_all()
+
+    def _digest_here(self) -> None:
+        while self._to_digest:
+            buffer, start, stop = self._to_digest.pop(0)
             self._digester.update(buffer.view[start:stop])
             self._digested += stop - start
-            return
-        self._to_digest.append((buffer.keep(), start, stop))
-        if not self._digesting:
-            self._digesting = True
-            self._spawn(self._digest)
-
-    async def _digest(self) -> None:
-        try:
-            while self._to_digest:
-                async with self._shared.digesting:  # one turn takes all waiting bytes, so uploads finish one by one
-                    views = [buffer.view[start:stop] for buffer, start, stop in self._to_digest]
-                    await in_thread(self._digest_all, views)
-                for view in views:
-                    self._digested += len(view)
-                    self._to_digest.popleft()[0].release()
-                self._progress.unpark_all()
-        finally:
-            self._digesting = False
-            for buffer, _, _ in self._to_digest:
-                buffer.release()
-            self._to_digest.clear()
+            buffer.release()
 
     def _digest_all(self, views: list[memoryview]) -> None:
         for view in views:
@@ -331,21 +361,20 @@ class BodyReceiver:
         try:
             shrinks, frames = self._compressed, None
             if shrinks and length >= SAMPLED_BYTES_MIN:
-                shrinks = await trio.to_thread.run_sync(may_shrink, buffer.view[:length], limiter=self._shared.threads)
+                shrinks = await in_limited_thread(self._shared.threads, may_shrink, buffer.view[:length])
             if shrinks or self._key is not None:
                 encoded, frames = await self._encode(buffer, length, digest_until, shrinks=shrinks)
                 buffer.release()
                 buffer = encoded
             view = buffer.view[: length if frames is None else frames.chunk_bytes]
-            if len(view) <= _NAMED_INLINE_BYTES:
+            if len(view) <= _ONE_JOB_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
                 chunk_id, hashes = await in_limited_thread(self._shared.threads, name_chunk, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=self._cached))
+            await self._digest(digest_until)
             await upload.wait_stored()
-            while self._digested < digest_until:
-                await self._progress.park()
         finally:
             buffer.release()
             self._storing -= 1
@@ -373,13 +402,13 @@ class BodyReceiver:
         try:
             if into is not plain and into.size > SMALL_BYTES:
                 await into.prepare()
-            while into is plain and self._digested < digest_until:
-                await self._progress.park()
+            if into is plain:
+                await self._digest(digest_until)
             views = plain.view[:length], into.view
-            if length <= (_COMPRESSED_INLINE_BYTES if shrinks else _NAMED_INLINE_BYTES):
+            if length <= (_COMPRESSED_INLINE_BYTES if shrinks else _ENCRYPTED_INLINE_BYTES):
                 frames = encode(*views)
             else:
-                frames = await trio.to_thread.run_sync(encode, *views, limiter=self._shared.threads)
+                frames = await in_limited_thread(self._shared.threads, encode, *views)
             return (plain if frames is None and self._key is None else into).keep(), frames
         finally:
             into.release()

@@ -1,14 +1,12 @@
 """Replicates one chunk: sends it to N disks, W of which must store it. `api.data.write_targets` chooses the disks."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from typing import override
 
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put
 from api.data.write_targets import next_target
-from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import CALL_BYTES_MAX, SmallPutRequest
-from cluster.errors import TrilithError
+from chunkd.protocol.client import ChunkClient, NewFile
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.zones import Zones
 
@@ -18,11 +16,6 @@ class ReplicaUpload(ChunkUpload):
 
     _cached_at: bytes | None = None
     _fastest_s = math.inf
-
-    @override
-    def start(self) -> None:
-        super().start()
-        self._cached_at = self._shared.nodes.cached_at(self.chunk_id, self._size, _disks(self._running))
 
     @override
     def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:
@@ -38,11 +31,13 @@ class ReplicaUpload(ChunkUpload):
         return len(puts) >= self._scheme.disks and not self._zones.is_crowded(self._scheme, _disks(puts))
 
     @override
-    def _further(self, chosen: list[Put]) -> Iterator[Put]:
+    def _further(self, chosen: list[Put]) -> Iterable[Put]:
         disks = _disks(chosen)
         while len(disks) < self._scheme.disks and (free := [one for one in self._usable if one not in disks]):
             disks.append(next_target(self._zones, self._scheme, disks, free, self._failing))
-            yield Put(0, disks[-1])
+        if not chosen:
+            self._cached_at = self._shared.nodes.cached_at(self.chunk_id, self._size, disks)
+        return [Put(0, disk_id) for disk_id in disks[len(chosen) :]]
 
     @override
     def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
@@ -55,31 +50,9 @@ class ReplicaUpload(ChunkUpload):
         )
 
     @override
-    async def _send(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> None:
-        await node.put(
-            chunk.chunk_id,
-            chunk.hashes,
-            chunk.buffer.view[: chunk.size],
-            seen=self._seen,
-            deadline=self._deadline,
-            trace_id=self._trace_id,
-            space=self._space,
-            file=chunk.buffer.file if node.on_this_host else None,
-            cached=self._cached_at is None or (chunk.cached and self._cached_at == node.disk_id),
-            uploads=self._uploads_per_disk,
-        )
-
-    @override
-    def _maybe_send_nowait(
-        self, node: ChunkClient, chunk: NamedChunk, on_end: Callable[[TrilithError | None], None], /
-    ) -> bool:
-        if chunk.size > CALL_BYTES_MAX:
-            return False
-        data = chunk.buffer.view[: chunk.size]
-        request = SmallPutRequest(chunk.chunk_id, chunk.hashes, self._seen, node.disk_id, data, self._uploads_per_disk)
-        return node.maybe_put_nowait(
-            request, on_end, deadline=self._deadline, trace_id=self._trace_id, space=self._space
-        )
+    def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
+        cached = self._cached_at is None or (chunk.cached and self._cached_at == put.disk_id)
+        return NewFile(chunk.chunk_id, chunk.hashes, chunk.buffer.view[: chunk.size], b"", chunk.buffer.file, 0, cached)
 
     @override
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:

@@ -15,7 +15,8 @@ import trio
 from api.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
 from api.data.coding.fragments import Shape, encode
 from api.data.coding.placement import additions, homes
-from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.client import ChunkClient, NewFile
+from cluster.tasks import in_limited_thread
 from metaraft.protocol.commands.chunks import StoredChunk, StoredFragment
 from metaraft.protocol.model import Coded, SpaceInfo
 from metaraft.protocol.zones import Zones
@@ -26,7 +27,7 @@ async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimite
     shape, view = Shape(scheme, chunk.size), chunk.buffer.view
     fits = shape.stripe_bytes <= len(view)
     parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
-    fragments = await trio.to_thread.run_sync(encode, scheme, view[: chunk.size], chunk.hashes, parity, limiter=threads)
+    fragments = await in_limited_thread(threads, encode, scheme, view[: chunk.size], chunk.hashes, parity)
     return NamedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments)
 
 
@@ -76,22 +77,11 @@ class StripeUpload(ChunkUpload):
         return text, [*self._usable]
 
     @override
-    async def _send(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> None:
+    def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
         fragment, shape = chunk.fragments[put.number], Shape(self._scheme, chunk.size)
-        await node.put(
-            fragment.fragment_id,
-            fragment.hashes,
-            fragment.blocks,
-            seen=self._seen,
-            deadline=self._deadline,
-            trace_id=self._trace_id,
-            space=self._space,
-            file=chunk.buffer.file if node.on_this_host and shape.stripe_bytes <= chunk.buffer.size else None,
-            file_offset=put.number * shape.slice_bytes,
-            tail=fragment.tail,
-            cached=put.number < self._scheme.k,
-            uploads=self._uploads_per_disk,
-        )
+        file = chunk.buffer.file if fragment.blocks and shape.stripe_bytes <= chunk.buffer.size else None
+        offset, cached = put.number * shape.slice_bytes, put.number < self._scheme.k
+        return NewFile(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
 
     @override
     def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:

@@ -85,12 +85,12 @@ class Connection:
         self._ids = ids
         self.now: Callable[[], float] = trio.lowlevel.current_clock().current_time
         self.stopping = stopping
-        self._buffer = bytearray()
+        self.buffer = bytearray()
+        """Bytes that were read and not consumed."""
         self._scope = trio.CancelScope()
         self._idle = False
         self._had_request = self._is_reused = False
         self._reads_left = 0
-        self._ahead = b""
         self.overdue_at = math.inf
         self.client = self.server = ("", 0)
         self.scheme = "https" if isinstance(stream, TlsConnection) else "http"
@@ -149,21 +149,21 @@ class Connection:
         return client != self.client and now < at + _STEP_S
 
     def _has_input(self) -> bool:
-        return bool(self._buffer) or not self._stream.idle()
+        return bool(self.buffer) or not self._stream.idle()
 
     async def _one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
         try:
             head = await self._head()
         except Refused as error:
-            response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self._buffer))
+            response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self.buffer))
             await self.sender.send(response)
             await lingering_close(self._stream)
             return False
         if head is None:
             return False
         exchange = _Exchange(self, head)
-        self._reads_left = 0 if head.expects_continue else 1  # a small body has mostly arrived when it is read
+        self._reads_left = 0 if head.expects_continue else _READS_IN_A_ROW  # the body has often arrived with the head
         if head.length == 0 and len(self.connections.open) >= _BATCH_MIN and self._follows_another():
             exchange.is_batched = True
             await trio.lowlevel.cancel_shielded_checkpoint()
@@ -182,7 +182,7 @@ class Connection:
 
     async def _head(self) -> Head | None:
         """The head of the next request; None if the connection ends or times out. Raises Refused."""
-        buffer, searched = self._buffer, 0
+        buffer, searched = self.buffer, 0
         # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
         if buffer:
             await trio.lowlevel.checkpoint()
@@ -217,43 +217,19 @@ class Connection:
                 return None
             buffer += data
 
-    async def read_on(self, announced: int) -> bytes:
-        """As `read_more`, but buffered bytes come first."""
-        if self._buffer:
-            data = bytes(self._buffer)
-            self._buffer.clear()
-            return data
-        return await self.read_more(announced)
-
-    async def read_more(self, announced: int = 0) -> bytes:
-        """The next bytes from the socket; b"" at the end. The client has `announced` at least so many more."""
-        if self._read_ahead():
-            data, self._ahead = self._ahead, b""
-            return data
-        await self._stream.gather(announced)
-        data = await self._stream.receive_some(self._stream.read_bytes, at_once=True)
-        self._reads_left = _READS_IN_A_ROW - 1 if len(data) == self._stream.read_bytes else 0
+    async def read_more(self, announced: int, until: float) -> bytes:
+        """The next bytes from the socket; b"" at the end. The client has `announced` at least so many more. A fast
+        client is read several times before other tasks run. Raises TooSlowError at `until`."""
+        stream = self._stream
+        if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):
+            self._reads_left = _READS_IN_A_ROW
+            data = await stream.receive_some_announced(announced, until)
+        self._reads_left = self._reads_left - 1 if len(data) == stream.read_bytes else 0
         return data
-
-    def has_bytes(self) -> bool:
-        """Whether `read_on` will not wait. That call must follow."""
-        return bool(self._buffer) or self._read_ahead()
-
-    def _read_ahead(self) -> bool:
-        """Read a fast client several times before other tasks run. Returns whether there are bytes."""
-        if self._reads_left and not self._ahead:
-            self._ahead = self._stream.receive_some_nowait(self._stream.read_bytes)
-            self._reads_left = self._reads_left - 1 if len(self._ahead) == self._stream.read_bytes else 0
-        return bool(self._ahead)
-
-    @property
-    def buffer(self) -> bytearray:
-        """Bytes that were read and not consumed."""
-        return self._buffer
 
     def put_back(self, data: bytes) -> None:
         """Return bytes that belong to the next request to the buffer."""
-        self._buffer[:0] = data
+        self.buffer[:0] = data
 
 
 class _Exchange:
@@ -309,25 +285,24 @@ class _Exchange:
                 raise error
             connection.caller = caller
 
-    def has_bytes(self) -> bool:
-        # In a chunked body, buffered bytes may be only part of a size line.
-        return self._chunked is None and self._connection.has_bytes()
-
-    async def receive(self) -> bytes | None:
+    async def receive(self, until: float) -> bytes | None:
         if self._expects_continue and not self._connection.buffer:
             self._expects_continue = False
-            await self._connection.sender.send(_CONTINUE)
+            with trio.fail_at(until):
+                await self._connection.sender.send(_CONTINUE)
         try:
-            data = await (self._piece() if self._chunked is None else self._chunk(self._chunked))
+            data = await (self._piece(until) if self._chunked is None else self._chunk(self._chunked, until))
         except (OSError, trio.BrokenResourceError):
             data = None
         if data is None:
             self.close = True
         return data
 
-    async def _piece(self) -> bytes | None:
-        data = await self._connection.read_on(self._left)
-        if not data:
+    async def _piece(self, until: float) -> bytes | None:
+        if buffer := self._connection.buffer:
+            data = bytes(buffer)
+            buffer.clear()
+        elif not (data := await self._connection.read_more(self._left, until)):
             return None
         if len(data) > self._left:
             self._connection.put_back(data[self._left :])
@@ -336,7 +311,7 @@ class _Exchange:
         self.body_read = not self._left
         return data
 
-    async def _chunk(self, chunked: Chunked) -> bytes | None:
+    async def _chunk(self, chunked: Chunked, until: float) -> bytes | None:
         buffer = self._connection.buffer
         while True:
             data = chunked.take(buffer)
@@ -346,7 +321,7 @@ class _Exchange:
             self.body_read = chunked.done
             if data or chunked.done:
                 return data
-            more = await self._connection.read_more(chunked.left)
+            more = await self._connection.read_more(chunked.left, until)
             if not more:
                 return None
             if len(more) < chunked.left:  # the buffer is empty then, and would only add copies

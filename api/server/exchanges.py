@@ -44,11 +44,9 @@ class Exchange(Protocol):
         """Count the connection for a caller. Raises Unavailable (SlowDown) if the caller has too many connections, and
         then closes this one after the response."""
 
-    def has_bytes(self) -> bool:
-        """Whether `receive` will not wait."""
-
-    async def receive(self) -> bytes | None:
-        """The next piece of a body that is not read yet; it may be empty. None if the client is gone."""
+    async def receive(self, until: float) -> bytes | None:
+        """The next piece of a body that is not read yet; it may be empty. None if the client is gone. Raises
+        TooSlowError if no piece has come by `until`."""
 
     def start(self, status: int, headers: Headers, length: int | None) -> None:
         """Set the head of the response, which the next call sends. `length` is its Content-Length, if it has one."""
@@ -84,13 +82,10 @@ class AsgiExchange:
     def claim(self, caller: str) -> None:
         """Does nothing, because ASGI does not show connections."""
 
-    def has_bytes(self) -> bool:
-        """False, because ASGI does not tell."""
-        return False
-
-    async def receive(self) -> bytes | None:
+    async def receive(self, until: float) -> bytes | None:
         """See `Exchange`."""
-        message = await self._receive()
+        with trio.fail_at(until):
+            message = await self._receive()
         if message["type"] != "http.request":
             return None
         self.body_read = not message["more_body"]

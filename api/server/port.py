@@ -77,21 +77,14 @@ class TimedBody:
         if not ticket.caller:
             await ticket.enter()
         while not exchange.body_read:
-            if exchange.has_bytes():  # no wait, so no timer
-                data, waited = await exchange.receive(), 0.0
-            else:
-                began = exchange.now()
-                with trio.move_on_at(began + self._limits.body_idle_s) as scope:
-                    data = await exchange.receive()
-                if scope.cancelled_caught:
-                    raise _too_slow(
-                        f"no byte of the body came for {self._limits.body_idle_s:g} s",
-                        {"body_idle_s": self._limits.body_idle_s},
-                    )
-                waited = exchange.now() - began
+            began, idle_s = exchange.now(), self._limits.body_idle_s
+            try:
+                data = await exchange.receive(began + idle_s)
+            except trio.TooSlowError:
+                raise _too_slow(f"no byte of the body came for {idle_s:g} s", {"body_idle_s": idle_s}) from None
             if data is None:
                 raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
-            self._measure(len(data), waited)
+            self._measure(len(data), exchange.now() - began)
             if ticket.limits or (self.total > FREE_BYTES and ticket.places.is_shared):
                 # The response waits for the last piece, so that the wait does not use up the request's deadline.
                 await ticket.pace(len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read)

@@ -90,6 +90,7 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.NOTE_SHORT: chunk_messages.NoteShortRequest,
         _CHUNKD.NEXT_SHORT: chunk_messages.NextShortRequest,
         _CHUNKD.PUT_SMALL: chunk_messages.SmallPutRequest,
+        _CHUNKD.PUT_SHARED: chunk_messages.SharedPutRequest,
         _CHUNKD.GET_SMALL: chunk_messages.GetRequest,
     },
 }

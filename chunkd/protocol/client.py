@@ -7,6 +7,7 @@ raised as Unavailable.
 
 from collections.abc import AsyncGenerator, Buffer, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -46,10 +47,11 @@ from cluster.fairness import current_caller
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
 from cluster.memory import memory_budget
+from cluster.rpc.client import FILE_NOT_TAKEN, Call
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.transfer import OnBytes
 
-__all__ = ["ChunkClient", "ChunkStat", "NodeStatus", "Pieces", "Verdict"]
+__all__ = ["ChunkClient", "ChunkStat", "NewFile", "NodeStatus", "Pieces", "Verdict"]
 
 AS_FILE_BYTES_MIN = 256 * KIB
 """For shorter ranges the daemon's open file costs more than the bytes (measured)."""
@@ -60,6 +62,18 @@ type WholeChunk = tuple[memoryview, bytes]
 """The verified bytes and the hash list of a chunk."""
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+class NewFile(NamedTuple):
+    """A replica or a fragment to store, with the fields that `ChunkClient.put` describes."""
+
+    chunk_id: bytes
+    hashes: bytes
+    data: memoryview
+    tail: bytes = b""
+    file: int | None = None
+    file_offset: int = 0
+    cached: bool = True
 
 
 class ChunkClient:
@@ -102,6 +116,7 @@ class ChunkClient:
         self.connections = 0
         self._call_bytes_max = 0  # of a chunk, on the present connection
         self._taken_bytes_max = 0  # the largest PUT_SMALL that the daemon has taken on that connection
+        self._takes_memory = False  # the daemon is on this host, and is not known to lack PUT_SHARED
         self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
@@ -111,6 +126,7 @@ class ChunkClient:
             min(messages.CALL_BYTES_MAX, self._config.limits.frame_bytes_max // 2) if connected else 0
         )
         self._taken_bytes_max = 0
+        self._takes_memory = self._channel.is_local
         self.cached_files = None
         self.on_this_host |= self._channel.is_local
 
@@ -161,7 +177,7 @@ class ChunkClient:
         The chunk is `data`, or whole blocks of `data` and then `tail`. The data must not change during the call. `file`
         is the descriptor of the shared memory that has it at `file_offset`, if any: after an error or a cancel the
         daemon may still read it, so it must never change then. Unless `cached`, it may be written past the page cache.
-        `uploads` is the number of small uploads that the caller has running for each disk.
+        `uploads` is the number of similar uploads that the caller has running for each disk (`chunkd.put_groups`).
         Raises Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
         """
         view = memoryview(data).cast("B")
@@ -176,11 +192,24 @@ class ChunkClient:
                 self._taken_bytes_max = max(self._taken_bytes_max, min(length, self._call_bytes_max))
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
-        as_file = file is not None
-        file_tail = tail if as_file else b""
-        is_sent = length <= messages.SENT_BYTES_MAX and not (as_file or background)
+        elif file is not None and self._takes_memory:
+            shared = self._shared_request(
+                NewFile(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
+            )
+            if await self._call_shared(shared, file, deadline, trace_id, space):
+                self._hash_lists.add(chunk_id, length, hashes)
+                return
+        is_sent = length <= messages.SENT_BYTES_MAX and not background
         body = messages.PutRequest(
-            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, file_tail, background, is_sent
+            chunk_id,
+            length,
+            hashes,
+            seen,
+            self.disk_id,
+            cached=cached,
+            background=background,
+            is_sent=is_sent,
+            uploads=uploads,
         )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
@@ -194,46 +223,87 @@ class ChunkClient:
                         await stream.receive_response()
                 else:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                    await self._send_if_needed(stream, view, tail, file, patient=background)
+                    await self._send_if_needed(stream, view, tail, patient=background)
             self._hash_lists.add(chunk_id, length, hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
 
     def maybe_put_nowait(
         self,
-        request: messages.SmallPutRequest,
+        new: NewFile,
         on_end: Callable[[TrilithError | None], None],
         *,
+        seen: int,
         deadline: float,
         trace_id: str,
         space: int,
-    ) -> bool:
-        """Begin to `put` a small chunk, without a task that waits. False: nothing was sent, and `put` must be used.
+        uploads: int,
+    ) -> Call | None:
+        """Begin to `put` a chunk that is small or in shared memory, without a task that waits. None: nothing was sent,
+        and `put` must be used.
 
-        The data is copied at once. `on_end` is called later, at most after `timings.transfer_idle_s`, with the error or
-        None, and must not raise.
+        A chunk of up to `CALL_BYTES_MAX` is copied at once, and its call takes at most `timings.transfer_idle_s`.
+        `on_end` is called later with the error or None, and must not raise. After the error FileNotTaken, `put` must
+        send the bytes.
         """
-        chunk_id, length, hashes, caller = request.chunk_id, len(request.data), request.hashes, current_caller.get()
-        if length > self._taken_bytes_max or not self._pool.slots.take_nowait(caller):
-            return False
+        chunk_id, hashes, length, caller = new.chunk_id, new.hashes, len(new.data) + len(new.tail), current_caller.get()
+        if length <= self._taken_bytes_max:
+            data = memoryview(b"".join((new.data, new.tail))) if new.tail else new.data
+            request = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, data, uploads)
+            method, file = Method.PUT_SMALL, None
+            deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
+        elif length > messages.CALL_BYTES_MAX and new.file is not None and self._takes_memory:
+            method, file, request = Method.PUT_SHARED, new.file, self._shared_request(new, seen, uploads)
+        else:
+            return None
+        if not self._pool.slots.take_nowait(caller):
+            return None
 
         def take(response: Outcome[bytes]) -> None:
             self._pool.slots.release(caller)
             if isinstance(response, Error):
                 assert isinstance(response.error, TrilithError), "a call fails with no other error"
-                on_end(response.error)
+                on_end(response.error if file is None else self._shared_error(response.error))
             else:
                 self._hash_lists.add(chunk_id, length, hashes)
                 on_end(None)
 
-        deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
-            self._channel.start_call(
-                Method.PUT_SMALL, _encode(request), take, deadline=deadline, trace_id=trace_id, space=space
+            return self._channel.start_call(
+                method, _encode(request), take, deadline=deadline, trace_id=trace_id, space=space, file=file
             )
         except TrilithError:
             self._pool.slots.release(caller)
+            return None
+
+    def _shared_request(self, new: NewFile, seen: int, uploads: int) -> messages.SharedPutRequest:
+        place = new.file_offset, len(new.data)
+        return messages.SharedPutRequest(
+            new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *place, new.cached
+        )
+
+    def _shared_error(self, error: TrilithError) -> TrilithError:
+        """The error of a PUT_SHARED, which a daemon of an earlier release does not have."""
+        if error.code != "NoSuchMethod":
+            return error
+        self._takes_memory = False
+        return Unavailable(FILE_NOT_TAKEN, error.message)
+
+    async def _call_shared(
+        self, request: messages.SharedPutRequest, file: int, deadline: float, trace_id: str, space: int
+    ) -> bool:
+        """Returns whether the daemon has stored the chunk. Otherwise it needs the bytes."""
+        caller = await self._pool.take_slot(deadline)
+        try:
+            if not self._takes_memory:  # the connection has changed during the wait
+                return False
+            await self._send(Method.PUT_SHARED, request, deadline, trace_id, space, file)
+        except TrilithError as error:
+            if self._shared_error(error).code != FILE_NOT_TAKEN:
+                raise
             return False
+        finally:
+            self._pool.slots.release(caller)
         return True
 
     async def _call_small(
@@ -255,19 +325,12 @@ class ChunkClient:
         finally:
             self._pool.slots.release(caller)
 
-    async def _send_if_needed(
-        self, stream: TransferStream, view: memoryview, tail: bytes, file: int | None, *, patient: bool
-    ) -> None:
-        wanted = await self._response(stream, messages.PutResponse, patient=patient)
-        if not wanted.needed:
-            return
-        if as_file := wanted.as_file and file is not None:
-            await stream.send_file(file)
-        else:
+    async def _send_if_needed(self, stream: TransferStream, view: memoryview, tail: bytes, *, patient: bool) -> None:
+        if (await self._response(stream, messages.PutResponse, patient=patient)).needed:
             for start in range(0, len(view), messages.PUT_PIECE_BYTES):
                 await stream.send_raw(view[start : start + messages.PUT_PIECE_BYTES])
             await stream.send_raw(tail)
-        await stream.receive_response(patient=patient or as_file)
+            await stream.receive_response(patient=patient)
 
     @asynccontextmanager
     async def get(
@@ -619,10 +682,18 @@ class ChunkClient:
         return self._decode(await self._send(method, body, deadline, trace_id, space), kind)
 
     async def _send(
-        self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str = "", space: int = 1
+        self,
+        method: Method,
+        body: msgspec.Struct,
+        deadline: float,
+        trace_id: str = "",
+        space: int = 1,
+        file: int | None = None,
     ) -> bytes:
         try:
-            return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
+            return await self._channel.call(
+                method, _encode(body), deadline=deadline, trace_id=trace_id, space=space, file=file
+            )
         except OutcomeUnknown as error:
             raise repeatable(error) from error
 

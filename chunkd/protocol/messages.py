@@ -4,8 +4,7 @@ PUT, GET and GET_MANY are transfers, on a connection of their own:
 
 * PUT: `PutRequest`, then `PutResponse`. If that says `needed`, `length` raw bytes follow, and an empty response once
   the chunk is durable. If not, the daemon has a valid replica, which is durable already. For a chunk of up to
-  `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one. If the response
-  says `as_file`, the client's shared memory follows in place of the bytes (see `cluster.rpc.shared_memory`).
+  `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one.
 * GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
   says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
 * GET_MANY: `GetManyRequest`, then a list of `BatchEntry` and the raw bytes of the chunks that were read.
@@ -13,7 +12,8 @@ PUT, GET and GET_MANY are transfers, on a connection of their own:
 A request with `background`, GET_MANY and the copies wait for the disk's budget (`chunkd.budget`).
 
 PUT_SMALL and GET_SMALL put and get up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
-costs more than so few bytes.
+costs more than so few bytes. PUT_SHARED is a call that passes the client's shared memory in place of the bytes (see
+`cluster.rpc.shared_memory`).
 
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
 `disk_id` names the disk that the caller means: a daemon on another disk refuses (WrongDisk). Callers of an earlier
@@ -95,15 +95,13 @@ class Method(IntEnum):
     GET_MANY = 25
     RELAY = 26
     UNDELETE = 27
+    PUT_SHARED = 28
     LOGS = 40
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Store a chunk. The hash list comes first, so it is verified before a byte is written. `as_file`: its bytes are in
-    shared memory. Not `cached`: readers prefer another replica, so this one need not stay in the page cache.
-
-    In shared memory the bytes start at `file_offset`. They may end with a `tail`, which follows whole blocks and is not
-    in that memory.
+    """Store a chunk. The hash list comes first, so it is verified before a byte is written. Not `cached`: readers
+    prefer another replica, so this one need not stay in the page cache.
 
     `is_sent`: the bytes follow without a wait for the `PutResponse`. The daemon may then store them first, and respond
     that they are not needed. A daemon that ignores this field responds as usual, and drops bytes that it does not need.
@@ -114,19 +112,19 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     hashes: bytes
     seen: Revision
     disk_id: bytes | None = None
-    as_file: bool = False
+    as_file: bool = False  # earlier releases offer shared memory here and in `file_offset` and `tail`, and do without
     cached: bool = True
     file_offset: Count = 0
     tail: bytes = b""
     background: bool = False
     is_sent: bool = False
+    uploads: Count = 0  # as in `SmallPutRequest`
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Whether the client must send the chunk's bytes, and whether as shared memory."""
+    """Whether the client must send the chunk's bytes."""
 
     needed: bool
-    as_file: bool = False
 
 
 class GetRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -159,7 +157,16 @@ class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
     seen: Revision
     disk_id: bytes
     data: memoryview
-    uploads: Count = 0  # the caller's running small uploads for each disk (`chunkd.small_puts`)
+    uploads: Count = 0  # the caller's running uploads of this kind for each disk (`chunkd.put_groups`)
+
+
+class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
+    """As `SmallPutRequest`, for a chunk that begins with `length` bytes at `offset` of the passed memory. `data` has
+    the rest of the chunk, and must follow whole blocks. For `cached`, see `PutRequest`."""
+
+    offset: Count = 0
+    length: Count = 0
+    cached: bool = True
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):

@@ -117,6 +117,9 @@ class Capacity:
 
     def rename(self, source: Path, target: Path, *, is_new: bool = False) -> None:
         """Move a chunk file, perhaps in place of another one. `is_new`: it is not counted yet."""
+        if not self.bytes_max:
+            self._disk.rename(source, target)
+            return
         size, replaced = self._size(source), self._size(target)
         self._disk.rename(source, target)
         self._add(target, size - replaced)

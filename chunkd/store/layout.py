@@ -101,6 +101,10 @@ class Layout:
         """Path of a chunk's file. Raises Refused (BadSpace, BadChunkId)."""
         return _chunk_path(self.space(name[0]), name[1])
 
+    def folder_of(self, name: Name) -> Path:
+        """Folder of a chunk's file. Raises Refused (BadSpace)."""
+        return _as_path(self.chunk_folder(name[0], name[1][0]))
+
     def pack(self, pack: PackId, suffix: str = ".pack") -> Path:
         """Path of a pack, of its `.index` or of its `.log`."""
         return _pack_path(self.packs, pack, suffix)
@@ -136,6 +140,9 @@ def _chunk_path(space: Path, chunk_id: bytes) -> Path:
     """Cached: a put needs it several times, and pathlib takes longer to parse it than the kernel."""
     text = _hex(chunk_id)
     return Path(f"{space}/{text[:2]}/{text}")
+
+
+_as_path = lru_cache(maxsize=256)(Path)
 
 
 @lru_cache(maxsize=1024)

@@ -63,32 +63,33 @@ class GroupFsync:
     def __init__(self, sync_directory: Callable[[Path], None]) -> None:
         self._sync_directory = sync_directory
         self._guard = threading.Lock()
-        self._running: dict[Path, _Round] = {}
-        self._next: dict[Path, _Round] = {}
+        self._running: dict[str, _Round] = {}
+        self._next: dict[str, _Round] = {}
 
     def sync(self, folder: Path) -> None:
         """Return when an fsync of the folder that began after this call has ended. Raises its OSError."""
+        key = str(folder)  # the hash of a path is slow
         with self._guard:
-            running = self._running.get(folder)
-            mine = self._next.get(folder)
+            running = self._running.get(key)
+            mine = self._next.get(key)
             leads = mine is None
             if mine is None:
-                mine = self._next[folder] = _Round()
+                mine = self._next[key] = _Round()
             mine.users += 1
         if leads:
             if running is not None:
                 running.ended.wait()
-            self._run(folder, mine, running)
+            self._run(folder, key, mine, running)
         else:
             mine.ended.wait()
         if not mine.good:
             code = (mine.error and mine.error.errno) or errno.EIO
             raise OSError(code, os.strerror(code), str(folder)) from mine.error
 
-    def _run(self, folder: Path, mine: _Round, before: _Round | None) -> None:
+    def _run(self, folder: Path, key: str, mine: _Round, before: _Round | None) -> None:
         with self._guard:
-            del self._next[folder]
-            self._running[folder] = mine
+            del self._next[key]
+            self._running[key] = mine
         try:
             if before is None or before.good:
                 self._sync_directory(folder)
@@ -99,6 +100,6 @@ class GroupFsync:
             mine.error = error
         finally:
             with self._guard:
-                if self._running.get(folder) is mine:
-                    del self._running[folder]
+                if self._running.get(key) is mine:
+                    del self._running[key]
             mine.ended.set()

@@ -4,6 +4,7 @@ Rules:
 
 * A put writes a temporary file, then fdatasync, rename, fsync of the folder, and only then is acknowledged. Once packs
   are enabled, a small chunk goes to a pack instead (`chunkd.store.packs`).
+* The files of `put_many` take each of these steps together, so they share the commits of the file system's journal.
 * A chunk's name is the hash of its bytes, verified block by block before it is stored.
 * An existing replica is durable and is read in full before it counts as the result of a put.
 * Between its rename and the fsync of its folder a chunk is neither listed (`have`, `page`) nor acknowledged.
@@ -44,7 +45,7 @@ from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import Name, Seen
 from chunkd.store.trash import Trash
 from chunkd.store.undelete import find_deleted
-from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, check_blocks, check_header
+from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, NewChunk, check_blocks, check_header
 from cluster.disk import FULL, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import is_kept
@@ -240,10 +241,15 @@ class Store:
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
+        if not self.packs.takes(length):
+            return self._begin_file(name, length, hashes, seen)
         check_header(name, length, hashes)
         self.health.check_writable()
-        if self.packs.takes(length):
-            return MemoryWriter(name, length, hashes)
+        return MemoryWriter(name, length, hashes)
+
+    def _begin_file(self, name: Name, length: int, hashes: bytes, seen: int) -> FileWriter | None:
+        check_header(name, length, hashes)
+        self.health.check_writable()
         with self._locks.hold(name):
             if self._renew_verified(name, seen):
                 return None
@@ -258,34 +264,33 @@ class Store:
 
     def put(self, name: Name, data: memoryview, hashes: bytes, seen: int, cached: bool = True) -> None:
         """Put a chunk whose bytes are in memory. Raises as `begin`, `FileWriter.write` and `finish`."""
-        if self.packs.takes(len(data)):
-            self._put_packed([_verified(name, data, hashes)], seen)
-        elif (writer := self.begin(name, len(data), hashes, seen)) is not None:
-            writer.cached = cached
-            try:
-                writer.write(data)
-                self.finish(writer, seen)
-            finally:
-                self.discard(writer)
+        if (error := self.put_many([NewChunk(name, data, hashes, cached)], seen)[0]) is not None:
+            raise error
 
-    def put_many(self, chunks: Sequence[tuple[Name, memoryview, bytes]], seen: int) -> list[TrilithError | None]:
-        """Put chunks, each given by name, bytes and hash list, with one sync for all that go to a pack. Returns for
-        each chunk None, or the error of `put`."""
-        errors: dict[int, TrilithError] = {}
+    def put_many(self, chunks: Sequence[NewChunk], seen: int) -> list[TrilithError | None]:
+        """Put chunks with shared syncs. Returns for each chunk None, or the error of `put`."""
+        errors: list[TrilithError | None] = [None] * len(chunks)
         packed: dict[int, Chunk] = {}
-        for index, (name, data, hashes) in enumerate(chunks):
-            try:
-                if self.packs.takes(len(data)):
-                    packed[index] = _verified(name, data, hashes)
-                else:
-                    self.put(name, data, hashes, seen)
-            except TrilithError as error:
-                errors[index] = error
+        written: dict[int, FileWriter] = {}
+        writers: list[FileWriter] = []
         try:
-            self._put_packed(list(packed.values()), seen)
-        except TrilithError as error:
-            errors |= dict.fromkeys(packed, error)
-        return [errors.get(index) for index in range(len(chunks))]
+            for index, chunk in enumerate(chunks):
+                length = len(chunk.data) + len(chunk.tail)
+                try:
+                    if not chunk.tail and self.packs.takes(length):
+                        packed[index] = _verified(chunk.name, chunk.data, chunk.hashes)
+                    elif (writer := self._begin_file(chunk.name, length, chunk.hashes, seen)) is not None:
+                        writers.append(writer)
+                        writer.write_whole(chunk)
+                        written[index] = writer
+                except TrilithError as error:
+                    errors[index] = error
+            _finish_together(self._put_packed, packed, seen, errors)
+            _finish_together(self._finish_files, written, seen, errors)
+        finally:
+            for writer in writers:
+                self.discard(writer)
+        return errors
 
     def _put_packed(self, chunks: Sequence[Chunk], seen: int) -> None:
         self.health.check_writable()
@@ -318,14 +323,20 @@ class Store:
         """
         if isinstance(writer, MemoryWriter):
             self.put(writer.name, memoryview(writer.data), writer.hashes, seen)
-            return
+        else:
+            self._finish_files([writer], seen)
+
+    def _finish_files(self, writers: Sequence[FileWriter], seen: int) -> None:
         self.health.check_writable()
-        writer.sync()
-        with self._locks.hold(writer.name):
-            self._publish(writer)
-            self.seen.note(writer.name, seen)
-            self._clear_fault(writer.name)
-        self._note_opened(writer.name)
+        by_name = {writer.name: writer for writer in writers}
+        for writer in by_name.values():
+            writer.sync()
+        with self._locks.hold(*by_name):
+            self._publish(by_name)
+            for name in by_name:
+                self.seen.note(name, seen)
+                self._clear_fault(name)
+                self._note_opened(name)
 
     def discard(self, writer: ChunkWriter) -> None:
         """End a put: a file that was not published is removed."""
@@ -333,29 +344,30 @@ class Store:
             writer.discard()
             self._release(writer.length)
 
-    def _publish(self, writer: FileWriter) -> None:
-        name, path = writer.name, self._layout.chunk(writer.name)
+    def _publish(self, writers: dict[Name, FileWriter]) -> None:
+        """Give synced files their names, durably. After an error, none of the new chunks is visible."""
+        paths = {name: self._layout.chunk(name) for name in writers}
+        existed: set[Name] = set()
         try:
-            existed = self._disk.exists(path)
+            existed = {name for name, path in paths.items() if self._disk.exists(path)}
             with self._guard:
-                self._hidden.add(name)
-            with self._files.changing(name, exists=True):
-                self.capacity.rename(writer.path, path, is_new=True)
-            writer.moved()
-            try:
-                self._syncs.sync(path.parent)
-            except OSError:
-                if existed:  # old file or new one: both are synced and have the same bytes
+                self._hidden.update(writers)
+            for name, writer in writers.items():
+                with self._files.changing(name, exists=True):
+                    self.capacity.rename(writer.path, paths[name], is_new=True)
+                writer.moved()
+            for folder in dict.fromkeys(map(self._layout.folder_of, writers)):
+                self._syncs.sync(folder)
+        except OSError as error:
+            for name, writer in writers.items():
+                if writer.open or name in existed:  # an earlier file and the new one are synced and have the same bytes
                     self._show(name)
                 else:
                     with suppress(OSError), self._files.changing(name, exists=False):  # it stays hidden in any case
-                        self.capacity.erase(path)
-                raise
-        except OSError as error:
-            if writer.open:  # the rename failed; an earlier file is unchanged
-                self._show(name)
-            raise self.health.classify_error(error, f"publishing chunk {name[1].hex()}") from error
-        self._show(name)
+                        self.capacity.erase(paths[name])
+            raise self.health.classify_error(error, f"publishing chunk {next(iter(writers))[1].hex()}") from error
+        with self._guard:
+            self._hidden.difference_update(writers)
 
     def _show(self, name: Name) -> None:
         with self._guard:
@@ -367,7 +379,7 @@ class Store:
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
             if wrong is None:
-                self._syncs.sync(path.parent)
+                self._syncs.sync(self._layout.folder_of(name))
         except FileNotFoundError:
             return False
         except OSError as error:
@@ -756,6 +768,18 @@ class Store:
         if self.health.state == "ok" and full:
             return "full", self.capacity.describe_full(free, reserve), total, free
         return self.health.state, self.health.reason, total, free
+
+
+def _finish_together[T](
+    finish: Callable[[list[T], int], None], by_index: dict[int, T], seen: int, errors: list[TrilithError | None]
+) -> None:
+    """Make chunks durable that share their syncs, and so their error."""
+    try:
+        if by_index:
+            finish(list(by_index.values()), seen)
+    except TrilithError as error:
+        for index in by_index:
+            errors[index] = error
 
 
 def _verified(name: Name, data: memoryview, hashes: bytes) -> Chunk:

@@ -2,8 +2,9 @@
 
 import errno
 from pathlib import Path
+from typing import NamedTuple
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, first_wrong, invalid
+from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, encode_header, first_wrong, invalid
 from chunkd.store.health import Health
 from chunkd.store.seen_revisions import Name
 from cluster.disk import Disk, write_all
@@ -11,6 +12,17 @@ from cluster.errors import Refused
 from cluster.limits import BLOCK_BYTES
 
 type ChunkWriter = FileWriter | MemoryWriter
+
+
+class NewChunk(NamedTuple):
+    """A chunk in memory that is not verified yet. Its bytes are `data`, or whole blocks of `data` and then `tail`.
+    Unless it is `cached`, a file of its own may be written past the page cache."""
+
+    name: Name
+    data: memoryview
+    hashes: bytes
+    cached: bool = True
+    tail: bytes | memoryview = b""
 
 
 def check_header(name: Name, length: int, hashes: bytes) -> None:
@@ -76,6 +88,16 @@ class FileWriter:
         except OSError as error:
             raise self._health.classify_error(error, f"writing chunk {self.name[1].hex()}") from error
         self._written = end
+
+    def write_whole(self, chunk: NewChunk) -> None:
+        """Write all bytes, and let the disk begin to store them. Raises as `write`."""
+        self.cached, data = chunk.cached, chunk.data
+        step = PIECE_BYTES if self.cached else len(data)  # each direct write waits for the disk
+        for start in range(0, len(data), step):
+            self.write(data[start : start + step])
+        if chunk.tail:
+            self.write(memoryview(chunk.tail))
+        self._disk.start_writeback(self._fd, 0, DATA_OFFSET + self.length)
 
     def _write_cached(self, data: memoryview) -> None:
         if self._written == 0:

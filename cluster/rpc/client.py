@@ -36,6 +36,9 @@ from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
 from cluster.rpc.trace_context import with_context
 
+FILE_NOT_TAKEN = "FileNotTaken"
+"""The error code of a request whose file the socket or the peer cannot take now. The request has had no effect."""
+
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
 
@@ -155,17 +158,22 @@ class Channel:
             await trio.sleep(delay)
             delay = min(delay * 2, self._timings.reconnect_s)
 
-    async def call(self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> bytes:
+    async def call(
+        self, method: int, body: bytes, *, deadline: float, trace_id: str = "", space: int = 1, file: int | None = None
+    ) -> bytes:
         """Send a request and wait for its response until `deadline` (trio's clock).
 
         Raises the peer's error; Unavailable (NotConnected, Overloaded, DeadlineExceeded) if the request was certainly
         not sent; OutcomeUnknown (ConnectionLost, DeadlineExceeded) if it was sent and got no response; Refused
         (FrameTooLarge). A cancel is sent to the peer.
+
+        If the channel `is_local`, a request may pass an open `file`. Such a request is never queued, and raises
+        Unavailable (FileNotTaken) if the socket is full.
         """
         try:
             resume = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
-            call = _Call(self._connected_session(), deadline, resume)
-            call.send(method, body, trace_bytes(trace_id), space)
+            call = Call(self._connected_session(), deadline, resume)
+            call.send(method, body, trace_bytes(trace_id), space, file)
         except TrilithError:
             await trio.lowlevel.checkpoint()
             raise
@@ -174,13 +182,25 @@ class Channel:
     def call_nowait(self, method: int, body: bytes, take: Take, *, deadline: float) -> None:
         """As `call`, without a task that waits. `take` is called once, perhaps at once, and must not raise."""
         try:
-            _Call(self._connected_session(), deadline, take).send(method, body, NO_TRACE, 1)
+            Call(self._connected_session(), deadline, take).send(method, body, NO_TRACE, 1)
         except TrilithError as error:
             take(Error(error))
 
-    def start_call(self, method: int, body: bytes, take: Take, *, deadline: float, trace_id: str, space: int) -> None:
+    def start_call(
+        self,
+        method: int,
+        body: bytes,
+        take: Take,
+        *,
+        deadline: float,
+        trace_id: str,
+        space: int,
+        file: int | None = None,
+    ) -> "Call":
         """As `call_nowait`, but a request that cannot be queued raises its error, so `take` is never called at once."""
-        _Call(self._connected_session(), deadline, take).send(method, body, trace_bytes(trace_id), space)
+        call = Call(self._connected_session(), deadline, take)
+        call.send(method, body, trace_bytes(trace_id), space, file)
+        return call
 
     def _connected_session(self) -> "_Session":
         if self._session is None or self._session.has_ended:
@@ -234,7 +254,7 @@ class _Session:
         self.trace_contexts = connection.trace_contexts
         self.queue = SendQueue(connection, limits.rpc_send_queue_bytes_max, timings.transfer_idle_s)
         connection.limit_record_time(timings.transfer_idle_s)
-        self.calls: dict[int, _Call] = {}
+        self.calls: dict[int, Call] = {}
         self.heard_at = trio.current_time()
         self.has_ended = False
         self._connection = connection
@@ -310,7 +330,7 @@ class _Session:
             call.take(response)
 
 
-class _Call:
+class Call:
     """One call in flight."""
 
     __slots__ = ("_request_id", "_session", "_ticket", "deadline", "take")
@@ -320,7 +340,7 @@ class _Call:
         self._session = session
         self.deadline = deadline
 
-    def send(self, method: int, body: bytes, trace: bytes, space: int) -> None:
+    def send(self, method: int, body: bytes, trace: bytes, space: int, file: int | None = None) -> None:
         """Queue the request. Raises if it is refused."""
         session = self._session
         others = len(session.calls)
@@ -330,13 +350,25 @@ class _Call:
             raise refused
         self._request_id = request_id = session.next_id()
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
-        self._ticket = session.queue.put(with_context(frame, trace) if session.trace_contexts else frame)
+        if session.trace_contexts:
+            frame = with_context(frame, trace)
+        if file is not None:
+            if not session.queue.maybe_send_file(frame, file):
+                raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
+            self._ticket = 0  # no frame has it, so the request counts as sent
+        else:
+            self._ticket = session.queue.put(frame)
+            if others:
+                session.queue.wake()  # the writer task joins this frame with those of other calls
+            else:
+                session.queue.flush()
         session.calls[request_id] = self
         session.watch(self.deadline)
-        if others:
-            session.queue.wake()  # the writer task joins this frame with those of other calls
-        else:
-            session.queue.flush()
+
+    def end_by(self, deadline: float) -> None:
+        """Bring the deadline forward. The call fails in another task, also if that time has passed."""
+        self.deadline = min(self.deadline, deadline)
+        self._session.watch(self.deadline)
 
     def connection_lost(self, reason: str) -> None:
         """Fail because the connection ended."""

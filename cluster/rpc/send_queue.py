@@ -48,6 +48,22 @@ class SendQueue:
             sent = self._connection.send_nowait(frame)
         except trio.BrokenResourceError as error:
             self.broken = error
+        self._keep_rest(frame, sent)
+
+    def maybe_send_file(self, frame: bytes, fd: int) -> bool:
+        """Send a frame together with an open file, after all queued frames. Returns False, and sends neither, if the
+        kernel cannot take a part of the frame at once. Never raises."""
+        self.flush()
+        try:
+            sent = 0 if self.bytes or self.broken is not None else self._connection.send_file_nowait(fd, frame)
+        except trio.BrokenResourceError as error:
+            sent, self.broken = 0, error
+            self.wake()
+        if sent:
+            self._keep_rest(frame, sent)
+        return sent > 0
+
+    def _keep_rest(self, frame: bytes, sent: int) -> None:
         if sent < len(frame):
             self._rest, self.bytes = memoryview(frame)[sent:], len(frame) - sent
         if self.bytes or self._connection.unsent:

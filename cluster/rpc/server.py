@@ -7,8 +7,9 @@ an exception in a handler is logged, and its caller gets an error; any other exc
 connection, and only what `cluster.containment` lets pass ends the server.
 """
 
+import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import NoReturn
@@ -63,12 +64,14 @@ class Peer:
 
 
 class Request:
-    """What a handler gets. `deadline` is on trio's clock. `context` is the id of its trace if it is sampled."""
+    """What a handler gets. `deadline` is on trio's clock. `context` is the id of its trace if it is sampled.
+    `file` is the descriptor that came with the request, which is closed when the inline handler returns."""
 
-    __slots__ = ("_trace", "body", "context", "deadline", "method", "peer", "space")
+    __slots__ = ("_trace", "body", "context", "deadline", "file", "method", "peer", "space")
 
     def __init__(self, frame: Frame, deadline: float, peer: Peer, context: bytes = b"") -> None:
         self.context = context
+        self.file: int | None = None
         self.method = frame.method
         self.body = frame.body
         self.deadline = deadline
@@ -148,6 +151,7 @@ class Service:
     `handlers` run as one task per request, cancelled at its deadline, by the caller or when the connection is lost.
     `inline` handlers are called from the read loop and respond through a Reply: for hot paths; they never wait. One
     that raises WouldBlock leaves the request to the entry of its method in `handlers`.
+    The requests of the inline methods `with_file` pass an open file, if the caller is on this host.
     `one_way` messages have no response. `transfers` have a connection to themselves while they run.
     `on_peer` is called with True when a multiplexed connection opens and with False when it closes. `on_received` is
     called after the frames that arrived together were handled, so that their work can be done as one batch.
@@ -156,6 +160,7 @@ class Service:
     name: str
     handlers: Mapping[int, Callable[[Request], Awaitable[bytes]]] = field(default_factory=dict)
     inline: Mapping[int, Callable[[Request, Reply], None]] = field(default_factory=dict)
+    with_file: Collection[int] = ()
     one_way: Mapping[int, Callable[[Request], None]] = field(default_factory=dict)
     transfers: Mapping[int, Callable[[Request, TransferStream], Awaitable[None]]] = field(default_factory=dict)
     on_peer: Callable[[Peer, bool], None] = lambda _peer, _connected: None
@@ -283,6 +288,8 @@ class _Session:
         self._queue = SendQueue(connection, server.limits.rpc_send_queue_bytes_max, server.timings.transfer_idle_s)
         connection.limit_record_time(server.timings.transfer_idle_s)
         self._responses = server.service.responses
+        if server.service.with_file:
+            connection.accept_files()
 
     async def run(self) -> None:
         """Run until the connection ends. Raises BrokenResourceError or FrameError."""
@@ -356,6 +363,8 @@ class _Session:
                 raise FrameError(f"request id {request_id} is in flight already")
             request = Request(frame, deadline_at(frame.remaining_ms, now), self._peer, self._context)
             self._context = b""
+            if (files := self._connection.files) and method in self._service.with_file:
+                request.file = files.popleft()
             refused = self._refusal(frame)
             if refused is not None:
                 self.respond(Kind.ERROR, request_id, encode_error(refused))
@@ -365,6 +374,9 @@ class _Session:
                 scope = trio.CancelScope(deadline=request.deadline)
                 self._tasks[request_id] = scope
                 nursery.start_soon(self._run_handler, request, request_id, scope)
+            if request.file is not None:
+                os.close(request.file)
+                request.file = None
         elif kind == Kind.ONE_WAY and method == trace_context.METHOD:
             self._context = frame.body
         elif kind == Kind.ONE_WAY:

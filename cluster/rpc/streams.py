@@ -9,11 +9,13 @@ Sources: unix(7), tcp(7), trio.lowlevel, ssl.SSLObject.
 """
 
 import mmap
+import os
 import select
 import socket
 import ssl
 import struct
 import threading
+from collections import deque
 from collections.abc import Awaitable, Buffer, Callable
 from contextlib import suppress
 from functools import cached_property
@@ -41,6 +43,11 @@ _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, suc
 
 _RESET = struct.pack("ii", 1, 0)
 """SO_LINGER: closing discards what is in the socket's buffer."""
+
+_FILE = struct.Struct("i")
+_IS_CUT = 8  # MSG_CTRUNC of linux/socket.h, as a plain number: a flag of Python's costs several calls
+_FILES_MAX = 2
+"""A read ends with the bytes that bring a file. So only the frame before these bytes can still wait with its file."""
 
 _RECORD_BYTES = 16 * 1024
 _FETCH_BYTES = 128 * 1024  # of ciphertext at once; each connection keeps a buffer of the most that it has fetched
@@ -73,6 +80,10 @@ class Connection:
 
     read_bytes = READ_BYTES
     """How much a reader should take at once, if it keeps the bytes while it waits."""
+
+    files: deque[int | None] | None = None
+    """After `accept_files`: the descriptors that have come with the received bytes, in order. None stands for a file
+    that was lost, because this process has too many open files. Whoever takes a descriptor closes it."""
 
     _holds_bytes = False  # a read has a result although the socket may not be readable
     _record_bytes = 0  # at most so many announced bytes have left the socket, but cannot be read yet
@@ -169,20 +180,37 @@ class Connection:
         await self.gather(len(view))
         return await self.receive_into(view, waited=True)
 
-    async def gather(self, announced: int) -> None:
-        """Wait for bytes, of which the peer is known to send so many. Many packets then cost one wake-up."""
+    async def receive_some_announced(self, announced: int, until: float) -> bytes:
+        """As `receive_some`, after a `gather`. Raises TooSlowError if no byte has arrived by `until`."""
+        while True:
+            await self.gather(announced, until)
+            try:
+                return self._read_bytes(self.read_bytes)
+            except BlockingIOError:
+                if trio.current_time() >= until:
+                    raise trio.TooSlowError from None
+                announced = 0
+            except OSError as error:
+                raise trio.BrokenResourceError(str(error)) from error
+
+    async def gather(self, announced: int, until: float = inf) -> None:
+        """Wait for bytes, of which the peer is known to send so many. Many packets then cost one wake-up. The wait may
+        end without a byte, and ends at `until` at the latest."""
         gathered = min(announced - self._record_bytes, _GATHER_READS * self.read_bytes)
         if self._holds_bytes:
             await trio.lowlevel.checkpoint()
-        elif gathered < _GATHER_BYTES_MIN or self.passes_files:
-            await self._wait_for_more()
-        else:
+        elif gathered >= _GATHER_BYTES_MIN and not self.passes_files:
             self._wake_at(gathered)
             try:
-                with trio.move_on_after(_GATHER_S):
+                with trio.CancelScope(deadline=min(until, trio.current_time() + _GATHER_S)):
                     await self._wait_for_more()
             finally:
                 self._wake_at(1)
+        elif until == inf:
+            await self._wait_for_more()
+        else:
+            with trio.CancelScope(deadline=until):
+                await self._wait_for_more()
 
     def _wake_at(self, size: int) -> None:
         if not self.closed:
@@ -197,7 +225,17 @@ class Connection:
 
     def _read(self, view: memoryview) -> int:
         """As `socket.recv_into`."""
-        return self.socket.recv_into(view)
+        if (files := self.files) is None:
+            return self.socket.recv_into(view)
+        room = socket.CMSG_LEN(_FILE.size)
+        size, passed, flags, _address = self.socket.recvmsg_into([view], room, socket.MSG_CMSG_CLOEXEC)
+        if passed and len(data := passed[0][2]) == _FILE.size:
+            files.append(_FILE.unpack(data)[0])
+        elif flags & _IS_CUT:
+            files.append(None)
+        if len(files) > _FILES_MAX:
+            raise OSError("the peer passes files that no request takes")
+        return size
 
     def _read_bytes(self, most: int) -> bytes:
         """As `socket.recv`."""
@@ -239,15 +277,20 @@ class Connection:
         """Whether open files can be passed: both ends are on one host (unix(7), SCM_RIGHTS)."""
         return self.socket.family == socket.AF_UNIX
 
-    def send_file_nowait(self, fd: int) -> bool:
-        """Pass an open file, with one byte, if that fits. The receiver gets a descriptor of its own."""
+    def accept_files(self) -> None:
+        """Keep the files that the peer passes with its bytes in `files`. The kernel otherwise closes them."""
+        if self.passes_files:
+            self.files = deque()
+
+    def send_file_nowait(self, fd: int, data: bytes = b"\0") -> int:
+        """Pass an open file with as much of `data` as fits, and return the number of bytes. With 0 the file was not
+        passed. The receiver gets a descriptor of its own."""
         try:
-            socket.send_fds(self.socket, [b"\0"], [fd])
+            return socket.send_fds(self.socket, [data], [fd])
         except BlockingIOError:
-            return False
+            return 0
         except OSError as error:
             raise trio.BrokenResourceError(str(error)) from error
-        return True
 
     async def send_file(self, fd: int) -> None:
         """As `send_file_nowait`, once it fits."""
@@ -309,6 +352,9 @@ class Connection:
         if not self.closed:
             trio.lowlevel.notify_closing(self.socket)
             self.socket.close()
+        while self.files:
+            if (fd := self.files.pop()) is not None:
+                os.close(fd)
 
     async def _wait(self, wait: Callable[[int], Awaitable[None]]) -> None:
         if (fd := self.socket.fileno()) < 0:

@@ -296,3 +296,9 @@ async def packets(data: bytes, size: int = 65536) -> AsyncIterator[bytes]:
     for start in range(0, len(data), size):
         yield data[start : start + size]
         await trio.lowlevel.checkpoint()
+
+
+def replace_put(monkeypatch, client, put) -> None:
+    """Send all files of a client, or of the class, through `put`. Otherwise calls without a task take many of them."""
+    monkeypatch.setattr(client, "put", put)
+    monkeypatch.setattr(client, "maybe_put_nowait", lambda *_, **__: None)

@@ -5,6 +5,7 @@ from pathlib import Path
 from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
+from chunkd.store.writer import NewChunk
 
 
 def put(store: Store, data: bytes, *, seen: int = 1, space: int = 1) -> Name:
@@ -58,10 +59,10 @@ def set_revision(store: Store, revision: int) -> None:
     store.seen.set_current_revision(1, store.seen.boot, revision)
 
 
-def as_chunk(data: bytes) -> tuple[Name, memoryview, bytes]:
+def as_chunk(data: bytes) -> NewChunk:
     """An entry for `Store.put_many`."""
     chunk_id, hashes = name_chunk(data)
-    return (1, chunk_id), memoryview(data), hashes
+    return NewChunk((1, chunk_id), memoryview(data), hashes)
 
 
 def compact(store: Store) -> None:

@@ -9,13 +9,17 @@ import pytest
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.messages import CALL_BYTES_MAX
+from chunkd.protocol.messages import CALL_BYTES_MAX, Method
 from chunkd.protocol.pieces import PassedFile
+from chunkd.transfers import Transfers
 from cluster.disk import Disk
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, OutcomeUnknown, Refused
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
+from cluster.memory import memory_budget
+from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.server import TransferStream
 from cluster.rpc.shared_memory import SharedMemory, create_memory_file
+from cluster.rpc.streams import Connection
 from tests.chunkd.chunk_files import flip
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
@@ -136,15 +140,55 @@ async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
         assert store.count == 4
 
 
+def unknown_method(*_: object) -> None:
+    raise Refused("NoSuchMethod", "as in an earlier release")
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "value"),
+    [
+        pytest.param(Transfers, "put_shared_nowait", unknown_method, id="earlier release"),
+        pytest.param(Connection, "accept_files", lambda _: None, id="lost file"),
+        pytest.param(SendQueue, "maybe_send_file", lambda *_: False, id="full socket"),
+        pytest.param(memory_budget, "size", lambda _share, most, least=0: least // 2 or most, id="little memory"),
+    ],
+)
 async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
-    tmp_path: Path, sent: list[int], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, sent: list[int], monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
-    monkeypatch.setattr(TransferStream, "passes_files", False)
+    monkeypatch.setattr(owner, name, value)
+    monkeypatch.setattr(memory_budget, "count", lambda _each, most, _least=1: most)
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put_shared(client, data)
         assert sum(sent) == CHUNK_BYTES
         assert await get(client, chunk_id, 0, CHUNK_BYTES) == data
+
+
+async def test_an_earlier_release_that_offers_its_memory_is_asked_for_the_bytes(tmp_path: Path) -> None:
+    chunk_id, hashes = name_chunk(data := random_bytes(PIECE_BYTES))
+    offer = msgspec.msgpack.encode([chunk_id, len(data), hashes, 1, None, True, True, 0, b"", False, False])
+    async with daemon(make_config(tmp_path)) as (client, _):
+        async with client._pool.open() as stream:
+            await stream.send_request(Method.PUT, offer, remaining_s=30)
+            assert msgspec.msgpack.decode(await stream.receive_response()) == [True]
+            await stream.send_raw(data)
+            await stream.receive_response()
+        assert await get(client, chunk_id, 0, len(data)) == data
+
+
+async def test_files_that_no_request_takes_end_the_connection_and_are_closed(
+    tmp_path: Path, clock: SteadyClock
+) -> None:
+    memory = SharedMemory(PIECE_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, _):
+        opened, body = watch_descriptors(), msgspec.msgpack.encode([[]])
+        for _ in range(2):
+            await client._channel.call(Method.HAVE, body, deadline=soon(), file=memory.file)
+        with pytest.raises(OutcomeUnknown):
+            await client._channel.call(Method.HAVE, body, deadline=soon(), file=memory.file)
+        await clock.settle()
+        assert not [name for name in opened() if "memfd" in name]
 
 
 async def test_memory_with_other_bytes_is_refused(tmp_path: Path, clock: SteadyClock) -> None:

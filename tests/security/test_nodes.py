@@ -157,6 +157,7 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.PUT: lambda name: [name, 1, b"", 1],
     Method.GET: lambda name: [name, 0, None, True],
     Method.PUT_SMALL: lambda name: [name, b"", 1, bytes(16), b"x"],
+    Method.PUT_SHARED: lambda name: [name, b"", 1, bytes(16), b"", 0, 0, 1],
     Method.GET_SMALL: lambda name: [name, 0, None, True],
     Method.HAVE: lambda name: [[name]],
     Method.UNDELETE: lambda name: [[name]],

@@ -96,7 +96,13 @@ class ChunkedDecoder:
             elif self._state is _State.DATA:
                 taken = min(self._left, stop - position)
                 piece = view[position : position + taken]
-                self._take(piece)
+                self._received += taken
+                self._left -= taken
+                if self._key is not None:
+                    self._sha256.update(piece)
+                if not self._left:
+                    self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}")
+                    self._state = _State.DATA_END
                 if taken == stop:
                     return [data]
                 pieces.append(piece)
@@ -117,15 +123,6 @@ class ChunkedDecoder:
 
     # ---- chunks
 
-    def _take(self, piece: memoryview) -> None:
-        self._received += len(piece)
-        self._left -= len(piece)
-        if self._form.signed:
-            self._sha256.update(piece)
-        if not self._left:
-            self._check_chunk()
-            self._state = _State.DATA_END
-
     def _begin(self, size: int, provided: bytes | None) -> None:
         if (provided is not None) != self._form.signed:
             raise _incomplete("the header of a chunk is invalid")
@@ -137,15 +134,11 @@ class ChunkedDecoder:
                 detail={"NumberBytesExpected": str(self._size), "NumberBytesProvided": str(self._received + size)},
             )
         self._sha256 = new_sha256()
-        if size:
-            self._check_mean()
-            self._left = size
-            self._state = _State.DATA
-        else:
-            self._check_chunk()
+        if not size:
+            self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{EMPTY_SHA256}")
             self._state = _State.TRAILER
-
-    def _check_mean(self) -> None:
+            return
+        self._left, self._state = size, _State.DATA
         self._chunks += 1
         if self._chunks - SMALL_CHUNKS_MAX > self._received // CHUNK_BYTES_MEAN_MIN:
             raise Refused(
@@ -155,16 +148,12 @@ class ChunkedDecoder:
                 limit={"chunk_bytes_mean_min": CHUNK_BYTES_MEAN_MIN},
             )
 
-    def _check_chunk(self) -> None:
-        if self._key is not None:
-            digests = f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}"
-            self._check_signature(self._key, self._signature, "PAYLOAD", digests)
-            self._previous = self._signature
-
-    def _check_signature(self, key: ChunkKey, provided: str, kind: str, digests: str) -> None:
-        to_sign = f"AWS4-HMAC-SHA256-{kind}\n{key.timestamp}\n{key.scope}\n{self._previous}\n{digests}"
-        if not same(provided, signature(key.key, to_sign)):
-            raise does_not_match(key.access_key, provided, to_sign)
+    def _check_signature(self, kind: str, provided: str, digests: str) -> None:
+        if (key := self._key) is not None:
+            to_sign = f"AWS4-HMAC-SHA256-{kind}\n{key.timestamp}\n{key.scope}\n{self._previous}\n{digests}"
+            if not same(provided, signature(key.key, to_sign)):
+                raise does_not_match(key.access_key, provided, to_sign)
+            self._previous = provided
 
     # ---- lines
 
@@ -226,7 +215,7 @@ class ChunkedDecoder:
                 raise _incomplete(f"{TRAILER_SIGNATURE} is missing")
             lines = "".join(f"{name}:{value}\n" for name, value in self.trailers.items()) or "\n"
             digest = hashlib.sha256(lines.encode()).hexdigest()
-            self._check_signature(self._key, self._trailer_signature, "TRAILER", digest)
+            self._check_signature("TRAILER", self._trailer_signature, digest)
         self._state = _State.DONE
 
     def _pad(self, data: bytes) -> None:

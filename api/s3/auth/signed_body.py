@@ -97,21 +97,16 @@ class Body(msgspec.Struct):
         while not self._pieces:
             if self._is_whole:
                 raise StopAsyncIteration
-            await self._read()
+            packets = self._packets = self._packets or aiter(self._source)
+            try:
+                packet = await anext(packets)
+            except StopAsyncIteration:
+                self._decoder.end()
+                self._is_whole = True
+            else:
+                self._pieces = self._decoder.feed(packet)
+                self._pieces.reverse()
         return self._pieces.pop()
-
-    async def _read(self) -> None:
-        packets = self._packets
-        if packets is None:
-            packets = self._packets = aiter(self._source)
-        try:
-            packet = await anext(packets)
-        except StopAsyncIteration:
-            self._decoder.end()
-            self._is_whole = True
-        else:
-            self._pieces = self._decoder.feed(packet)
-            self._pieces.reverse()
 
 
 def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) -> Body:

@@ -93,8 +93,8 @@ class SimulatedClient(ChunkClient):
         store = self._daemon.copy if self._process.name.startswith("steward") else self._daemon.put
         await self._deliver(partial(store, chunk_id, seen, self.disk_id), deadline)
 
-    def maybe_put_nowait(self, *_arguments: object, **_options: object) -> bool:
-        return False  # the few bytes of a simulated chunk stand for a large one
+    def maybe_put_nowait(self, *_arguments: object, **_options: object) -> None:
+        return None  # the few bytes of a simulated chunk stand for a large one
 
     @asynccontextmanager
     async def get(  # type: ignore[override] # callers only iterate over the pieces

@@ -175,10 +175,15 @@ class Socket:
         data, passed = self._once(End.is_readable).receive(most)
         return data, [take() for take in passed or ()], 0, None
 
+    def recvmsg_into(self, buffers: list[memoryview], *_: int) -> tuple[int, list[tuple[int, int, bytes]], int, None]:
+        data, fds, _flags, _address = self.recv_fds(len(view := buffers[0]))
+        view[: len(data)] = data
+        return len(data), [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", fd)) for fd in fds], 0, None
+
     def recvfrom(self, *_: object) -> None:
         raise os_error(errno.EOPNOTSUPP)
 
-    recvfrom_into = recvmsg = recvmsg_into = sendto = recvfrom  # trio looks these up when it is imported
+    recvfrom_into = recvmsg = sendto = recvfrom  # trio looks these up when it is imported
 
 
 class SecureSocket(Socket):

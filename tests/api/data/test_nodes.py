@@ -14,7 +14,7 @@ from chunkd.protocol.latency import LatencyEstimate
 from cluster.config import address
 from cluster.errors import Unavailable
 from metaraft.protocol.model import Disk, Replicated
-from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, replace_put, running_daemons
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes
@@ -105,7 +105,7 @@ async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch
             await put(*arguments, **options)
             await trio.sleep(min(3.0, 10 * (trio.current_time() - began)))
 
-        monkeypatch.setattr(w.clients[0], "put", put_slowly)
+        replace_put(monkeypatch, w.clients[0], put_slowly)
         info = await w.nodes.space.read()
         with trio.fail_after(PATIENCE_S):
             while {w.nodes.for_put(bytes([number]) * 32, info)[-1].name for number in range(20)} != {"n1"}:

@@ -26,7 +26,7 @@ from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
-from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, replace_put, running_daemons
 from tests.api.refusals import raises_code
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -444,7 +444,7 @@ async def test_readers_prefer_the_one_replica_of_a_large_chunk_that_was_cached(
         cached.extend([client.disk_id] * options["cached"])
         await put(client, *arguments, **options)
 
-    monkeypatch.setattr(ChunkClient, "put", note_put)
+    replace_put(monkeypatch, ChunkClient, note_put)
     monkeypatch.setattr(Nodes, "for_get", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders))
     async with running_daemons(tmp_path) as w:
         await w.fetch(await store_everywhere(w, random_bytes(size)), 5, 10)

@@ -8,6 +8,7 @@ from structlog.testing import capture_logs
 
 from api.data.direct_download import DirectDownload
 from chunkd.protocol.client import ChunkClient
+from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Unavailable
 from tests.api.chunk_daemons import all_returned, running_daemons
 from tests.polling import until
@@ -46,6 +47,32 @@ async def test_a_write_and_a_read_start_no_task(tmp_path):
             assert isinstance(pieces, DirectDownload)
             assert [bytes(piece) async for piece in pieces] == [data[7:40_000]]
         assert not [name for name in spawns.names if name.startswith("api.")]
+
+
+async def test_a_write_through_shared_memory_starts_no_task(tmp_path):
+    async with with_one_object(tmp_path) as (w, _, _):
+        trio.lowlevel.add_instrument(spawns := Spawns())
+        found = await w.store(data := random_bytes(2_000_000))
+        assert not [name for name in spawns.names if name.startswith("api.")]
+        assert await w.fetch(found) == data
+
+
+@pytest.mark.parametrize("code", ["NoSuchMethod", "FileNotTaken"])
+async def test_daemons_that_take_no_shared_memory_get_the_bytes_and_do_not_count_as_failing(
+    tmp_path, monkeypatch, code
+):
+    def refuse(*_):
+        raise Unavailable(code, "not here")
+
+    monkeypatch.setattr(Transfers, "put_shared_nowait", refuse)
+    async with with_one_object(tmp_path) as (w, _, _):
+        with capture_logs() as logs:
+            for _ in range(2):
+                found = await w.store(data := random_bytes(500_000))
+                await all_returned(w)
+                assert await w.fetch(found) == data
+                await until(lambda found=found: [*map(len, w.found_now(found).holders.values())] == [3])
+        assert "put_failed" not in [line["event"] for line in logs]
 
 
 @pytest.mark.parametrize("fault", ["bad", "missing", "slow", "unreachable"])

@@ -8,6 +8,7 @@ from cluster.errors import Unavailable
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.model import Replicated
+from tests.api.chunk_daemons import replace_put
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, once, replicas, rows, stop_daemon
 from tests.metaraft.protocol.named_disks import ids, zones
@@ -55,7 +56,7 @@ async def test_a_write_waits_for_a_slow_disk_in_a_second_zone(tmp_path, monkeypa
             await trio.sleep(0.1)
             await put(*arguments, **named)
 
-        monkeypatch.setattr(slow, "put", put_last)
+        replace_put(monkeypatch, slow, put_last)
         await o.put("k", DATA)
         (commit,) = (command for command in o.meta.commits if isinstance(command, PutObject))
         assert slow.disk_id in {ack.disk_id for ack in commit.chunks[0].acks}
@@ -69,7 +70,7 @@ async def test_a_write_fails_if_the_second_zone_refuses_its_chunk(tmp_path, monk
 
     async with running_operations(tmp_path, nodes=4, zones="aabc") as o:
         await stop_daemon(o, 3)
-        monkeypatch.setattr(o.disks.clients[2], "put", refuse)
+        replace_put(monkeypatch, o.disks.clients[2], refuse)
         with pytest.raises(Unavailable, match=f"only zone a takes it: n3: {fault}") as raised:
             await o.put("k", DATA)
         assert (raised.value.code, rows(o)) == (code, {})

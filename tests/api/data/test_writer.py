@@ -12,11 +12,11 @@ from blake3 import blake3
 from api.data.receiver import check_size
 from api.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
-from chunkd.small_puts import SmallPuts
+from chunkd.put_groups import PutGroups
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, all_returned, packets, running_daemons
+from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, all_returned, packets, replace_put, running_daemons
 from tests.api.local_operations import Body
 from tests.api.refusals import raises_code
 from tests.polling import until
@@ -347,20 +347,20 @@ async def test_without_the_metadata_a_large_write_is_refused_at_once(tmp_path: P
             await w.store(random_bytes(MIB))
 
 
-async def test_daemons_learn_how_many_small_uploads_are_running(tmp_path, monkeypatch):
+async def test_daemons_learn_how_many_similar_uploads_are_running(tmp_path, monkeypatch):
     announced = []
-    monkeypatch.setattr(SmallPuts, "_wanted", lambda self, peer, uploads: announced.append(uploads) or 1)
+    monkeypatch.setattr(PutGroups, "_wanted", lambda self, peer, uploads: announced.append(uploads) or 1)
 
     def store(size):
         return w.storing(packets(random_bytes(size), size), size)
 
     async with running_daemons(tmp_path) as w:
         async with store(MIB), store(5000) as committed, store(200_000):
-            await until(lambda: len(announced) == 6)
+            await until(lambda: len(announced) == 9)
             committed.committed()
         async with store(5000):
-            await until(lambda: len(announced) == 9)
-    assert sorted(announced) == [1] * 6 + [2] * 3
+            await until(lambda: len(announced) == 12)
+    assert sorted(announced) == [1] * 9 + [2] * 3
 
 
 @pytest.mark.parametrize("size", [MIB - 1, MIB])
@@ -371,7 +371,7 @@ async def test_no_replica_of_a_large_part_fills_the_page_cache(tmp_path, monkeyp
         cached.append(options["cached"])
         await put(client, *arguments, **options)
 
-    monkeypatch.setattr(ChunkClient, "put", note_put)
+    replace_put(monkeypatch, ChunkClient, note_put)
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
         async with w.storing(packets(data), size, inline=False) as stored:

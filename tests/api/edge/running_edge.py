@@ -29,7 +29,7 @@ class ByAsgi:
 
     async def serve(self, exchange):
         async def receive():
-            if (data := await exchange.receive()) is None:
+            if (data := await exchange.receive(float("inf"))) is None:
                 return {"type": "http.disconnect"}
             return {"type": "http.request", "body": data, "more_body": not exchange.body_read}
 

@@ -26,7 +26,7 @@ def history(root, random):
             for _ in range(20):
                 chunks = [as_chunk(random.randbytes(random.choice([700, 3000]))) for _ in range(4)]
                 assert not any(store.put_many(chunks, 1))
-                stored |= {name: bytes(data) for name, data, _ in chunks}
+                stored |= {name: bytes(data) for name, data, *_ in chunks}
                 store.delete(deleted := random.sample([*stored][-12:], 3), 9)
                 stored = {name: data for name, data in stored.items() if name not in deleted}
                 for _ in range(random.randint(0, 2)):

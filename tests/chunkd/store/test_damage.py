@@ -46,7 +46,7 @@ def contents(tmp_path, monkeypatch):
         store.delete([put(store, DELETED)], 9)
         store.upkeep()
         Scrub(store, store.report, tmp_path / "disk", 1).save()
-    return {name: bytes(data) for name, data, _ in chunks}
+    return {name: bytes(data) for name, data, *_ in chunks}
 
 
 def files_of(folder):

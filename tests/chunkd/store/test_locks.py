@@ -11,7 +11,7 @@ from tests.polling import PATIENCE_S, block_until
 
 def waiting(syncs, folder):
     """The number of threads that wait for an fsync that has not begun."""
-    following = syncs._next.get(folder)
+    following = syncs._next.get(str(folder))
     return 0 if following is None else following.users
 
 

@@ -65,7 +65,7 @@ def fill(root: Path, count: int, kind: str):
     """Store one real chunk, and empty ones under random ids."""
     ids = Random(1)
     with closing(open_disk(root, UnsyncedDisk(), packs=kind == "packs")) as store:
-        name, (_, data, hashes) = put(store, b"first"), as_chunk(b"x")
+        name, (_, data, hashes, *_) = put(store, b"first"), as_chunk(b"x")
         for prefix in range(256):
             (root / "disk" / "space-1" / f"{prefix:02x}").mkdir(exist_ok=True)
         for batch in batched((ids.randbytes(32) for _ in range(count)), 1000, strict=False):

@@ -27,7 +27,7 @@ def fill(root):
             for batch in (nested, []):
                 chunks = [*map(as_chunk, [*batch, *(random.randbytes(size) for size in (9, 60, 300, 3000))])]
                 assert not any(store.put_many(chunks, 1))
-                contents |= {name: bytes(data) for name, data, _ in chunks}
+                contents |= {name: bytes(data) for name, data, *_ in chunks}
             store.delete(random.sample([*contents], 4), 100)
             if is_first:
                 store.upkeep()

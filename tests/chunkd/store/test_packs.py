@@ -46,8 +46,8 @@ class Packed:
         chunks = [as_chunk(random_bytes(size)) for _ in range(count)]
         for some in batched(chunks, batch, strict=False):
             assert not any(self.store.put_many(some, 1))
-        self.data |= {name: bytes(data) for name, data, _ in chunks}
-        return [name for name, _, _ in chunks]
+        self.data |= {name: bytes(data) for name, data, *_ in chunks}
+        return [name for name, *_ in chunks]
 
     def check(self, names):
         assert self.store.page(1, b"", 10_000) == (sorted(name[1] for name in names), False)
@@ -127,13 +127,13 @@ def test_the_puts_that_wait_share_one_sync_and_are_hidden_until_then(packed, cod
             shown.append(sum(store.have([chunk[0] for chunk in chunks])))
             if len(shown) > 1:
                 return code and OSError(code, "injected")
-            others.extend(pool.submit(store.put, *chunk, 1) for chunk in chunks[1:])
+            others.extend(pool.submit(store.put, *chunk[:3], 1) for chunk in chunks[1:])
             block_until(lambda: store.packs.writer._next and len(store.packs.writer._next.chunks) == 15)
         return None
 
     disk.fault, others = at_sync, []
     with ThreadPoolExecutor(15) as pool:
-        store.put(*chunks[0], 1)
+        store.put(*chunks[0][:3], 1)
     assert shown == [0, 1]
     assert {one.exception() and one.exception().code for one in others} == {code and "DiskFailed"}
     assert store.count == packed.start().count == (2 if code else 17)
@@ -142,10 +142,10 @@ def test_the_puts_that_wait_share_one_sync_and_are_hidden_until_then(packed, cod
 def test_each_chunk_of_a_batch_has_its_own_result(packed):
     store = packed.start()
     good, wrong = as_chunk(b"good"), as_chunk(b"right")
-    errors = store.put_many([good, (wrong[0], memoryview(b"wrong"), wrong[2]), good], 5)
+    errors = store.put_many([good, wrong._replace(data=memoryview(b"wrong")), good], 5)
     assert [error and error.code for error in errors] == [None, "ChunkMismatch", None]
     assert store.delete([good[0]], 5) == [False]
-    store.put(*good, 9)
+    store.put(*good[:3], 9)
     assert (store.delete([good[0]], 9), store.count, packed.size()) == ([False], 1, PAGE_BYTES)
 
 
@@ -435,7 +435,7 @@ def test_readers_writers_and_upkeep_run_beside_compaction(packed, monkeypatch):
     def churn(number):
         chunk = as_chunk(bytes([number]) * 9000)
         for _ in range(25):
-            store.put(*chunk, 1)
+            store.put(*chunk[:3], 1)
             store.compact() if number else store.upkeep()
             assert (read(store, chunk[0]), read(store, kept[number])) == (chunk[1], packed.data[kept[number]])
             assert (store.report(kept[number]), store.have(kept)) == ("good", [True] * 4)

@@ -16,6 +16,7 @@ from api.workers.worker import run_workers
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
+from tests.api.chunk_daemons import replace_put
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
 from tests.polling import PATIENCE_S, until
@@ -61,7 +62,7 @@ async def test_a_replica_whose_put_failed_is_made_without_a_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with repairing(tmp_path, monkeypatch) as (o, counts):
-        monkeypatch.setattr(o.disks.clients[0], "put", refuse)
+        replace_put(monkeypatch, o.disks.clients[0], refuse)
         await o.put("k", random_bytes(DATA_BYTES))
         await settled(o)
         assert [*replicas(o).values()] == [3]
@@ -79,7 +80,7 @@ async def test_a_dropped_straggler_is_made_even_if_the_first_copy_fails(
         async def copy(*arguments: Any, **options: Any) -> None:
             await copies.pop()(*arguments, **options)
 
-        monkeypatch.setattr(slow, "put", hang)
+        replace_put(monkeypatch, slow, hang)
         monkeypatch.setattr(slow, "copy_from", copy)
         await o.put("k", random_bytes(DATA_BYTES))
         o.disks.budget.on_shortage()
@@ -96,7 +97,7 @@ async def test_a_commit_whose_outcome_is_unknown_is_reported_too(
             if rows(o):
                 raise OutcomeUnknown("DeadlineExceeded", "no response")
 
-        monkeypatch.setattr(o.disks.clients[0], "put", hang)
+        replace_put(monkeypatch, o.disks.clients[0], hang)
         o.meta.after = lose_response
         with pytest.raises(TrilithError):
             await o.put("k", random_bytes(DATA_BYTES))
@@ -121,8 +122,8 @@ async def test_a_commit_that_is_refused_is_not_reported(tmp_path: Path, monkeypa
 
         deleted, put = trio.Event(), o.disks.clients[1].put
         monkeypatch.setattr(late_acks.ShortReports, "add", lambda _self, chunk_id: reported.append(chunk_id))
-        monkeypatch.setattr(o.disks.clients[0], "put", delete_bucket_and_hang)
-        monkeypatch.setattr(o.disks.clients[1], "put", put_later)
+        replace_put(monkeypatch, o.disks.clients[0], delete_bucket_and_hang)
+        replace_put(monkeypatch, o.disks.clients[1], put_later)
         with pytest.raises(Refused, match="bucket"):
             await o.put("k", random_bytes(DATA_BYTES))
         assert replicas(o).total() == 2
@@ -135,7 +136,7 @@ async def test_all_chunks_are_counted_if_reports_overflow(
 ) -> None:
     async with repairing(tmp_path, monkeypatch) as (o, counts):
         monkeypatch.setattr(*limit, 0)
-        monkeypatch.setattr(o.disks.clients[0], "put", refuse)
+        replace_put(monkeypatch, o.disks.clients[0], refuse)
         await o.put("k", random_bytes(DATA_BYTES))
         await settled(o)
         assert counts[0] == 1
@@ -156,7 +157,7 @@ async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_re
 
 async def test_a_replica_moves_to_the_zone_whose_put_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with repairing(tmp_path, monkeypatch, nodes=4, zones="aabc") as (o, _):
-        monkeypatch.setattr(o.disks.clients[3], "put", refuse)
+        replace_put(monkeypatch, o.disks.clients[3], refuse)
         await o.put("k", random_bytes(DATA_BYTES))
         others = {client.disk_id for client in o.disks.clients[2:]}
         await until(lambda: all(len(row.holders) == 3 and others < {*row.holders} for row in rows(o).values()))
@@ -164,7 +165,7 @@ async def test_a_replica_moves_to_the_zone_whose_put_failed(tmp_path: Path, monk
 
 async def test_a_report_is_kept_in_two_zones(tmp_path, monkeypatch):
     async with steward(tmp_path, nodes=4, zones="aabc") as (o, _):
-        monkeypatch.setattr(o.disks.clients[3], "put", refuse)
+        replace_put(monkeypatch, o.disks.clients[3], refuse)
         await o.put("k", random_bytes(DATA_BYTES))
         await until(lambda: len({one.zone for one in o.disks.nodes.status() if one.status and one.status.short}) == 2)
 

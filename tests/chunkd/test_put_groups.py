@@ -1,13 +1,17 @@
-"""The small puts of many clients share a sync, and the put of a single client does not wait."""
+"""The puts of many clients share their syncs, and the put of a single client does not wait."""
+
+import errno
 
 import pytest
 import trio
 
-from chunkd import small_puts, threads
+from chunkd import put_groups, threads
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
-from cluster.limits import Limits
+from cluster.limits import MIB, Limits
+from cluster.rpc.shared_memory import SharedMemory
 from tests.api.chunk_daemons import GatedFiles
+from tests.chunkd.chunk_files import as_chunk
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.disk import FaultyDisk
 from tests.seeded import random_bytes
@@ -24,7 +28,7 @@ async def put_wrong_bytes(client):
 
 
 async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkeypatch):
-    monkeypatch.setattr(small_puts, "WAIT_S", 40.0)  # longer than the deadline of a put
+    monkeypatch.setattr(put_groups, "WAIT_S", 40.0)  # longer than the deadline of a put
     async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
         await client.present(store.seen.boot, 1, 4, deadline=soon())
         for uploads in (0, 1, 5):
@@ -38,6 +42,50 @@ async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkey
         assert [call for call, _ in disk.calls].count("fdatasync") == 1
         ids, _ = await client.list(deadline=soon())
         assert sorted(await client.delete(ids, 50, deadline=soon())) == [False] * 3 + [True] * 3
+
+
+async def put_large(client, uploads, size, is_shared):
+    memory = SharedMemory(size)
+    memory[:] = data = random_bytes(size)
+    file = memory.file if is_shared else None
+    await client.put(*name_chunk(data), data, seen=1, deadline=soon(), uploads=uploads, file=file)
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_the_files_of_a_group_take_each_step_together(tmp_path, monkeypatch, is_shared):
+    monkeypatch.setattr(put_groups, "WAIT_S", 40.0)
+    async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
+        await put_large(client, 0, 300_000, is_shared)
+        disk.calls.clear()
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(put_large, client, 9, 300_000, is_shared)
+        steps = [call for call, _ in disk.calls if call in ("write", "fdatasync", "rename", "sync_directory")]
+        assert steps[:10] == ["write"] * 3 + ["fdatasync"] * 3 + ["rename"] * 3 + ["sync_directory"]
+        assert store.count == 4
+
+
+async def test_a_put_that_fills_a_group_by_its_size_does_not_wait(tmp_path, monkeypatch):
+    monkeypatch.setattr(put_groups, "WAIT_S", 40.0)
+    async with daemon(make_config(tmp_path)) as (client, store):
+        await put_large(client, 16, 4 * MIB, True)
+        assert store.count == 1
+
+
+@pytest.mark.parametrize("call", ["fdatasync", "rename", "sync_directory"])
+async def test_a_group_of_files_that_fails_at_its_second_file_shows_no_chunk(tmp_path, call):
+    chunks, seen = [as_chunk(random_bytes(300_000)) for _ in range(4)], []
+
+    def fail_second(made, _path):
+        seen.append(made)
+        return OSError(errno.EIO, "injected") if made == call and seen.count(call) == 2 else None
+
+    async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (_, store):
+        assert store.put_many(chunks[:1], 1) == [None]
+        disk.fault = fail_second
+        assert [error.code for error in store.put_many(chunks[1:], 1)] == ["DiskFailed"] * 3
+        assert store.have([chunk.name for chunk in chunks]) == [True, False, False, False]
+        assert not [*store._layout.temp.iterdir()]
 
 
 async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):

@@ -1,8 +1,10 @@
-"""Gathers the small puts of many concurrent clients, so that they share a thread and a sync.
+"""Gathers the puts of many concurrent clients, so that they share a thread and their syncs. Their acknowledgements then
+arrive together, so their commands share a sync of the metadata too.
 
-On a fast disk few puts arrive during one sync, so the pack's writer finds nothing to group. Each API process therefore
-says how many small uploads it has for this disk. A put waits for at most a third of these uploads, and the others keep
-the cluster busy meanwhile. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same idea.
+On a fast disk few puts arrive during one sync, so the store finds nothing to group. Each API process therefore says how
+many uploads of the put's kind it has for this disk. A put waits for at most a third of these uploads, and the others
+keep the cluster busy meanwhile. So the put of a single client never waits. PostgreSQL's `commit_siblings` is the same
+idea.
 
 A group has no task and no timer on the event loop, because those cost more than its write. Its thread does the waiting.
 """
@@ -12,17 +14,21 @@ from collections.abc import Callable
 from functools import partial
 
 import trio
-from outcome import Outcome
+from outcome import Outcome, Value
 
-from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
+from chunkd.store.writer import NewChunk
 from chunkd.threads import Threads
 from cluster.errors import TrilithError, Unavailable
+from cluster.limits import MIB
 from cluster.log import get_logger
 
 PUTS_MAX = 4
 WAIT_S = 0.01
 """The wait ends with this number of puts, or after this time (chosen)."""
+
+BYTES_MAX = 4 * MIB
+"""A group with so many bytes takes no further put, because its writes take longer than its syncs (chosen)."""
 
 REMEMBERED_S = 0.05
 """The uploads of an API process count for this time after its last put (chosen)."""
@@ -34,7 +40,8 @@ type OnEnd = Callable[[TrilithError | None], None]
 
 class _Group:
     def __init__(self) -> None:
-        self.chunks: list[tuple[Name, memoryview, bytes]] = []
+        self.chunks: list[NewChunk] = []
+        self.size = 0
         self.on_ends: list[OnEnd] = []
         self.seen = 0  # the highest, which only delays the deletion of the other chunks
         self.is_filled = False
@@ -42,8 +49,8 @@ class _Group:
         self.filling.acquire()
 
 
-class SmallPuts:
-    """The puts of chunks that go to a pack."""
+class PutGroups:
+    """The puts of one kind."""
 
     def __init__(self, store: Store, threads: Threads) -> None:
         self._store = store
@@ -52,16 +59,17 @@ class SmallPuts:
         self._group: _Group | None = None
         self._uploads: dict[str, tuple[int, float]] = {}  # by API process: the number, and until when it counts
 
-    def put_nowait(
-        self, chunk: tuple[Name, memoryview, bytes], seen: int, peer: str, uploads: int, on_end: OnEnd
-    ) -> None:
-        """Begin a `Store.put`. `on_end` is called later with its error or None.
+    async def put(self, chunk: NewChunk, seen: int, peer: str, uploads: int) -> None:
+        """As `put_nowait`, but waits for the end, even after a cancel. Raises WouldBlock, and as `Store.put`."""
+        task = trio.lowlevel.current_task()
+        self.put_nowait(chunk, seen, peer, uploads, lambda error: trio.lowlevel.reschedule(task, Value(error)))
+        if error := await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED):
+            raise error
 
-        Raises WouldBlock if the chunk needs a file of its own, or if no thread is free.
-        """
+    def put_nowait(self, chunk: NewChunk, seen: int, peer: str, uploads: int, on_end: OnEnd) -> None:
+        """Begin a `Store.put`. `on_end` is called later with its error or None. Raises WouldBlock if no thread is
+        free."""
         wanted = self._wanted(peer, uploads)
-        if not self._store.packs.takes(len(chunk[1])):
-            raise trio.WouldBlock
         with self._guard:
             if (group := self._group) is None:
                 group = _Group()
@@ -70,7 +78,10 @@ class SmallPuts:
             group.chunks.append(chunk)
             group.on_ends.append(on_end)
             group.seen = max(group.seen, seen)
-        if len(group.chunks) >= wanted and not group.is_filled:
+            group.size += len(chunk.data)
+            if group.size >= BYTES_MAX:
+                self._group = None
+        if (len(group.chunks) >= wanted or group.size >= BYTES_MAX) and not group.is_filled:
             group.is_filled = True
             group.filling.release()
 
@@ -86,8 +97,12 @@ class SmallPuts:
     def _write(self, group: _Group) -> list[TrilithError | None]:
         group.filling.acquire(timeout=WAIT_S)
         with self._guard:
-            self._group = None
-        return self._store.put_many(group.chunks, group.seen)
+            if self._group is group:
+                self._group = None
+        try:
+            return self._store.put_many(group.chunks, group.seen)
+        finally:
+            group.chunks.clear()  # this thread unmaps shared memory, before the clients may use it again
 
 
 def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
@@ -95,6 +110,6 @@ def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
         errors = result.unwrap()
     except Exception as failure:  # noqa: BLE001 - the failing requests end here
         _log.error("handler_failed", service="chunkd", exc_info=failure)
-        errors = [Unavailable("DiskError", f"a group of puts has failed: {failure}")] * len(group.chunks)
+        errors = [Unavailable("DiskError", f"a group of puts has failed: {failure}")] * len(group.on_ends)
     for on_end, error in zip(group.on_ends, errors, strict=True):
         on_end(error)
