@@ -57,10 +57,8 @@ class Transfers:
         self._limits = config.limits
         self._threads = ClientThreads(threads)
         self._all_threads = threads
-        self._small, self._large = (
-            PutGroups(store, threads),
-            PutGroups(store, threads),
-        )  # no small put waits for a large
+        self._small = PutGroups(store, threads)
+        self._large = PutGroups(store, threads)  # separate, so that no small put waits for a large one
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False

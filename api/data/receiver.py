@@ -103,7 +103,8 @@ class BodyReceiver:
         self._announced: int | None = None
         self._digester = Digester(algorithms)
         self._to_digest: list[tuple[Buffer, int, int]] = []
-        self._is_digesting = self._digests_ahead = False
+        self._is_digesting = False
+        self._digests_ahead = False  # a background task runs `_digest_ahead`
         self._digested = 0
         self._progress = trio.lowlevel.ParkingLot()
         self._refs: list[ChunkRef | None] = []
@@ -116,7 +117,7 @@ class BodyReceiver:
         self._paced_bytes = CHUNK_BYTES  # about what the client sends in `HELD_S`
         self._cut_at = CHUNK_BYTES
         self._renew_after = inf
-        self._scope: trio.CancelScope | None = None
+        self._scope: trio.CancelScope | None = None  # None for a body of up to `_ONE_JOB_BYTES`
         self._tasks: set[trio.CancelScope] = set()
         self._failure: Exception | None = None
         self._closed = False

@@ -14,7 +14,7 @@ from api.data.stripe_sources import Window
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.steward.orphans import OrphanSweep
-from chaos.sim.machine.scheduler import EPOCH_S
+from chaos.sim.machine.scheduler import EPOCH_S, ignore
 from chaos.sim.mutants.mutant import Faulty, mutant
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_whole import Request, simulate
@@ -105,6 +105,14 @@ def _(*arguments: Any) -> Any:
 def _(*arguments: Any) -> Any:
     """a large chunk gets its name before its bytes are durable"""
     return _leaving_out("fdatasync", *arguments)
+
+
+@_mutant("syncs one file of a group", Store, "_finish_files", "chunk store", "one-folder power-cut large")
+def _(original: Any, self: Store, writers: Any, seen: int) -> Any:
+    """the sync of the first file of a group is taken to cover the other files"""
+    for writer in writers[1:]:
+        _leaving_out("fdatasync", ignore, writer)
+    return original(self, writers, seen)
 
 
 @_mutant("does not sync a chunk's name", GroupFsync, "sync", "chunk store", "one-folder power-cut")

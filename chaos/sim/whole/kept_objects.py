@@ -23,6 +23,10 @@ SIZES = (100, 5000, 5000, 5000, 5000, 20_000, 20_000, 70_000, PACKED_BYTES_MAX +
 
 GARBAGE_BYTES = 100_000
 
+_BURST_PUTS = 9
+_BURST_S = 2.0
+"""So many concurrent puts form groups in a chunk daemon (`chunkd.put_groups`), and so long is the mean pause."""
+
 _INLINE_BYTES = 4096
 
 
@@ -51,6 +55,20 @@ class KeptObjects:
             if self.bodies and not is_garbage:
                 await self._is_read(self._rng.choice([*self.bodies]))
             await trio.sleep(self._rng.uniform(0, 2 * interval_s))
+
+    async def run_bursts(self) -> None:
+        """Write several objects at once through one host, each with a chunk file, until cancelled."""
+
+        async def put(path: str, body: bytes, api: int) -> None:
+            if (await self._send("PUT", path, body, api)).status == 200:
+                self.bodies[path] = body
+
+        for burst in itertools.count():
+            api = self._rng.randrange(3)
+            async with trio.open_nursery() as nursery:
+                for number in range(_BURST_PUTS):
+                    nursery.start_soon(put, f"/{BUCKET}/{burst}-{number}", self._rng.randbytes(max(SIZES)), api)
+            await trio.sleep(self._rng.uniform(0, 2 * _BURST_S))
 
     async def store_last(self) -> None:
         """Write one more object to a cluster that has no fault. A disaster must keep also the newest write."""
@@ -100,9 +118,10 @@ class KeptObjects:
             self._cluster.transcript.end(f"durability: GET {path} returned {response.status} {response.body[:300]!r}")
         return response.status == 200
 
-    async def _send(self, method: str, path: str, body: bytes = b"") -> Response:
+    async def _send(self, method: str, path: str, body: bytes = b"", api: int | None = None) -> Response:
         """The status is 0 if there was no response."""
-        connection = Connection(self._cluster.access(api=self._rng.randrange(3)), timeout_s=3, s3=True)
+        access = self._cluster.access(api=self._rng.randrange(3) if api is None else api)
+        connection = Connection(access, timeout_s=3, s3=True)
         try:
             return await connection.request(method, path, body=body)
         except ConnectionFailed:

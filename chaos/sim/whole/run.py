@@ -161,6 +161,8 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
     async with trio.open_nursery() as nursery:
         for work, _ in clients:
             nursery.start_soon(work)
+        if is_large:
+            nursery.start_soon(kept.run_bursts)
         await trio.sleep(1)
         await trio.to_thread.run_sync(faults.inject, seconds)
         await trio.sleep(1)
