@@ -77,7 +77,7 @@ class Resources:
 class NamedChunk:
     """A chunk's id, hash list and bytes. For a coded scheme `PendingChunks.store` adds the `fragments`.
 
-    Unless it is `cached`, all replicas of a large chunk are written past the page cache.
+    Unless it is `cached`, all replicas of a large chunk and all fragments are written past the page cache.
     """
 
     chunk_id: bytes

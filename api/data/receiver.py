@@ -48,6 +48,10 @@ _ENCRYPTED_INLINE_BYTES = 256 * KIB
 _COMPRESSED_INLINE_BYTES = 64 * KIB
 """A chunk up to this size is compressed without a thread (chosen)."""
 
+_BULK_UPLOADS_MIN = 4
+"""The chunks of so many quick uploads at a time are written past the page cache (chosen). Filling the cache takes most
+of a daemon's CPU time, and a bulk load would displace what clients read."""
+
 _RENEWED_AFTER_S = 1.0
 """Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""
 
@@ -373,7 +377,8 @@ class BodyReceiver:
             else:
                 chunk_id, hashes = await in_limited_thread(self._shared.threads, name_chunk, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
-            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=self._cached))
+            cached = self._cached and len(self._shared.large_uploads) < _BULK_UPLOADS_MIN
+            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=cached))
             await self._digest(digest_until)
             await upload.wait_stored()
         finally:

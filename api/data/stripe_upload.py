@@ -4,7 +4,8 @@ On three zones a stripe needs every fragment, so a single silent disk would stal
 Therefore a put is *late* once k fragments are stored and none has followed for `timings.slow_replica_s`. The stripe is
 then completed on other disks as if the late ones had failed. A late put still counts if it succeeds.
 
-Data fragments stay in the page cache. Parity is read only after a fault, and is written past the cache.
+The data fragments of a `cached` chunk stay in the page cache. Parity is read only after a fault, and is written
+past the cache.
 """
 
 from collections.abc import Collection, Iterable
@@ -28,7 +29,7 @@ async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimite
     fits = shape.stripe_bytes <= len(view)
     parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
     fragments = await in_limited_thread(threads, encode, scheme, view[: chunk.size], chunk.hashes, parity)
-    return NamedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments)
+    return NamedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments, chunk.cached)
 
 
 class StripeUpload(ChunkUpload):
@@ -80,7 +81,7 @@ class StripeUpload(ChunkUpload):
     def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
         fragment, shape = chunk.fragments[put.number], Shape(self._scheme, chunk.size)
         file = chunk.buffer.file if fragment.blocks and shape.stripe_bytes <= chunk.buffer.size else None
-        offset, cached = put.number * shape.slice_bytes, put.number < self._scheme.k
+        offset, cached = put.number * shape.slice_bytes, chunk.cached and put.number < self._scheme.k
         return NewFile(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
 
     @override

@@ -3,12 +3,14 @@
 import hashlib
 import zlib
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 import trio
 from blake3 import blake3
 
+from api.data import receiver
 from api.data.receiver import check_size
 from api.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
@@ -361,6 +363,22 @@ async def test_daemons_learn_how_many_similar_uploads_are_running(tmp_path, monk
         async with store(5000):
             await until(lambda: len(announced) == 12)
     assert sorted(announced) == [1] * 9 + [2] * 3
+
+
+async def test_a_bulk_load_is_written_past_the_page_cache(tmp_path, monkeypatch):
+    cached, put = [], ChunkClient.put
+
+    async def note_put(client, *arguments, **options):
+        cached.append(options["cached"])
+        await put(client, *arguments, **options)
+
+    replace_put(monkeypatch, ChunkClient, note_put)
+    monkeypatch.setattr(receiver, "_RENEWED_AFTER_S", 3600.0)
+    async with running_daemons(tmp_path) as w, AsyncExitStack() as uncommitted:
+        for _ in range(4):
+            await uncommitted.enter_async_context(w.storing(packets(random_bytes(MIB)), MIB))
+        await until(lambda: len(cached) == 12)
+    assert [sum(cached[at : at + 3]) for at in range(0, 12, 3)] == [1, 1, 1, 0]
 
 
 @pytest.mark.parametrize("size", [MIB - 1, MIB])

@@ -64,6 +64,7 @@ LAST_SEEDS = {
     "restores too high a commit": 5,
     "skims over a new term": 8,
     "skips the first entry that a follower lacks": 1,
+    "syncs one file of a group": 1,
     "truncates what matches": 1,
     "trusts notices of the dead": 29,
     "trusts the page cache": 35,
