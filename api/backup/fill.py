@@ -26,8 +26,8 @@ from api.client.progress import Meter
 from api.data.chunk_rows import QUERIED_MAX, read_named
 from api.data.coding.fragments import Fragment, Shape, encode
 from api.data.coding.placement import additions
+from api.data.locations import find_replicas
 from api.steward.repair.located import Located
-from api.steward.repair.replicas import find_replicas
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable

@@ -2,18 +2,24 @@
 
 Locations are looked up in batches, and again when they are older than `timings.renew_s`. The steward may change the
 scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
+
+A disk may have a file that its row does not name, for example if the writer ended before it had reported the last
+replica. So after the holders have failed, a read also asks the other disks.
 """
 
-from collections.abc import Awaitable, Iterable, Iterator
+from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol
 
 import trio
+from msgspec.structs import replace
 
+from api.data.replica_reader import ReadContext
 from api.data.segments import Page, Segment, gone
-from cluster.errors import Refused
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Refused, TrilithError
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Coded, Scheme
+from metaraft.protocol.model import DEFAULT_SPACE, Coded, Scheme
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.stripes import GetStripes, ListedStripe
 
@@ -84,22 +90,58 @@ class Locations:
                 return max(stripes, key=lambda stripe: stripe.count)
         raise gone()
 
-    async def holders(self, segment: Segment) -> tuple[bytes, ...]:
-        """The present holders of a chunk's replicas."""
+    async def holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
+        """The present holders of a chunk's replicas, and the other disks that have the chunk."""
         holders = await self._holders(segment.scheme, (segment.chunk_id,))
         if not holders:
             raise gone()
-        return holders[segment.chunk_id]
+        return (await _with_other_disks(context, [*holders.items()]))[0]
 
-    async def again(self, stripe: ListedStripe) -> ListedStripe:
-        """A stripe with its present holders."""
+    async def again(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
+        """A stripe with its present holders, and the other disks that have its fragments."""
         for found in (await self._ask(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
-            return found
+            fragments = found.fragments
+            disks = await _with_other_disks(context, [(one.fragment_id, one.holders) for one in fragments])
+            return replace(
+                found, fragments=tuple(replace(one, holders=some) for one, some in zip(fragments, disks, strict=True))
+            )
         raise gone()
 
     async def _holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
         found = await self._ask(GetHolders(scheme, chunk_ids, converted=True))
         return {chunk_id: chunk.holders for chunk_id, chunk in found.chunks.items() if not chunk.garbage}
+
+
+async def find_replicas(
+    wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float, space: int = DEFAULT_SPACE
+) -> dict[bytes, set[bytes]]:
+    """Which of the wanted chunks each node has, by disk id. Nodes that do not respond are left out."""
+    found: dict[bytes, set[bytes]] = {}
+
+    async def query(node: ChunkClient, ids: Sequence[bytes]) -> None:
+        with suppress(TrilithError):
+            there = await node.have(ids, deadline=deadline, space=space)
+            found[node.disk_id] = {chunk_id for chunk_id, has in zip(ids, there, strict=True) if has}
+
+    async with trio.open_nursery() as nursery:
+        for node, ids in wanted.items():
+            if ids:
+                nursery.start_soon(query, node, ids)
+    return found
+
+
+async def _with_other_disks(
+    context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
+) -> list[tuple[bytes, ...]]:
+    """For the id and the holders of each file, return these holders and the other disks that have the file."""
+    wanted = {
+        node: [one for one, holders in files if node.disk_id not in holders] for node in context.nodes.responding()
+    }
+    found = await find_replicas(wanted, trio.current_time() + context.timings.slow_replica_s, context.space)
+    return [
+        (*holders, *(disk_id for disk_id, ids in found.items() if one in ids and disk_id not in holders))
+        for one, holders in files
+    ]
 
 
 def _ids(page: Page, number: int, limit: int) -> tuple[bytes, ...]:

@@ -127,7 +127,7 @@ class Reader:
         context = self._context(space, trace_id)
         location = await locations.anywhere(chunk)
         if isinstance(location, ListedStripe):
-            hashes = await Sources(location, context, locations.again).hashes()
+            hashes = await Sources(location, context, partial(locations.again, context)).hashes()
             return _as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
         hashes = await read_hashes(chunk.chunk_id, location, context)
         return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
@@ -290,7 +290,8 @@ class Reader:
         """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
         read."""
         turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
-        sources_of = partial(Sources, context=context, look_up=locations.again, distrust_row=pages.is_encrypted)
+        again = partial(locations.again, context)
+        sources_of = partial(Sources, context=context, look_up=again, distrust_row=pages.is_encrypted)
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
         ahead = StripesAhead(self._nursery, self._buffers, sources_of)
@@ -306,7 +307,7 @@ class Reader:
             if not isinstance(location, ListedStripe):
                 if is_noted:
                     self.notes.add(context.space, segment.chunk_id, location)
-                look_up = partial(locations.holders, segment)
+                look_up = partial(locations.holders, context, segment)
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
             for fragment in location.fragments if is_noted else ():
                 self.notes.add(context.space, fragment.fragment_id, fragment.holders)

@@ -5,10 +5,10 @@ Rules:
   unreachable, or if it is slow (`api.data.patience`). The next holder continues at the exact offset.
 * A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
   still yield the whole chunk.
-* When all holders have failed at an offset, the list of holders is read again, once. Next the slow holders get
-  unlimited time. After that the read fails: with Corrupt (NoGoodCopy) if every replica was corrupt or missing, with
-  Unavailable (NoCopyReached) if one may be valid, or with Unavailable (ObjectGone) if the object was deleted and its
-  chunks are being deleted.
+* When all holders have failed at an offset, the list of holders is read again, once, and the other disks are asked.
+  Next the slow holders get unlimited time. After that the read fails: with Corrupt (NoGoodCopy) if every replica was
+  corrupt or missing, with Unavailable (NoCopyReached) if one may be valid, or with Unavailable (ObjectGone) if the
+  object was deleted and its chunks are being deleted.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping

@@ -29,9 +29,9 @@ from itertools import batched, islice
 import trio
 
 from api.data.layout import grouped
+from api.data.locations import find_replicas
 from api.data.nodes import Nodes
 from api.steward.horizon import full_s, period_s
-from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
 from api.workers.worker import Worker, note_error
 from chunkd.protocol.client import ChunkClient

@@ -14,8 +14,8 @@ import trio
 from api.admin.action import Admin
 from api.admin.check.consistency import check_consistency
 from api.data.chunk_rows import read_named
+from api.data.locations import find_replicas
 from api.steward.repair.located import Located
-from api.steward.repair.replicas import find_replicas
 from chaos.combined.corruption import CORRUPTIONS, corrupt
 from chaos.combined.site import Site, poll
 from chunkd.store.contents import Replica, replicas

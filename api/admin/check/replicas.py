@@ -29,13 +29,13 @@ from api.admin.action import Admin
 from api.admin.check.bookmarks import Bookmarks, Disks, disks_in
 from api.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
 from api.data.layout import Layout, Shared
+from api.data.locations import find_replicas
 from api.data.space import awaited_disks
 from api.steward.repair.decoding import read_stripe
 from api.steward.repair.located import Found, Located
 from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
-from api.steward.repair.replicas import find_replicas
 from api.workers.throttle import throttled
 from cluster.errors import Refused, Unavailable
 from cluster.tasks import open_calls

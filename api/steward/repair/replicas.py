@@ -5,7 +5,7 @@ count. A silent daemon is neither the source nor the target of a copy, and its r
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import batched, compress
@@ -13,6 +13,7 @@ from itertools import batched, compress
 import trio
 
 from api.data.chunk_rows import Place
+from api.data.locations import find_replicas
 from api.data.nodes import Nodes
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import Quarantined
@@ -218,19 +219,3 @@ class Replicas:
         made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made)
         if made:
             _log.info("replicas_made", replicas=made)
-
-
-async def find_replicas(wanted: Mapping[ChunkClient, Sequence[bytes]], deadline: float) -> dict[bytes, set[bytes]]:
-    """Which of the wanted chunks each node has, by disk id. Nodes that do not respond are left out."""
-    found: dict[bytes, set[bytes]] = {}
-
-    async def query(node: ChunkClient, ids: Sequence[bytes]) -> None:
-        with suppress(TrilithError):
-            there = await node.have(ids, deadline=deadline)
-            found[node.disk_id] = {chunk_id for chunk_id, has in zip(ids, there, strict=True) if has}
-
-    async with trio.open_nursery() as nursery:
-        for node, ids in wanted.items():
-            if ids:
-                nursery.start_soon(query, node, ids)
-    return found

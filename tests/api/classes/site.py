@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from api.steward.repair.replicas import find_replicas
+from api.data.locations import find_replicas
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Coded
 from metaraft.protocol.queries.chunks import GetSpace

@@ -315,6 +315,17 @@ async def test_holders_are_read_again_when_the_known_ones_have_failed(tmp_path: 
         assert await w.fetch(found) == data
 
 
+async def test_a_disk_that_the_row_does_not_name_serves_the_last_replica(tmp_path: Path) -> None:
+    async with running_daemons(tmp_path) as w:
+        data = random_bytes(MIB)
+        found = await store_everywhere(w, data)
+        found.holders[only(found)] = named = tuple(client.disk_id for client in w.clients[:2])
+        w.meta.chunks[only(found)] = Chunk(MIB, 1, None, named)
+        for number in (0, 1):
+            w.chunk_file(number, only(found)).unlink()
+        assert await w.fetch(found) == data
+
+
 async def test_without_the_metadata_only_the_known_holders_are_tried(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w:
         found = await store_everywhere(w, random_bytes(MIB))

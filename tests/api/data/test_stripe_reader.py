@@ -15,6 +15,7 @@ from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from tests.api.chunk_daemons import all_returned
 from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, put_whole, stop
 from tests.polling import until
@@ -155,6 +156,19 @@ async def test_too_many_stopped_daemons_are_no_corruption(tmp_path):
         await stop(o, 0, 2, 4)
         with pytest.raises(Unavailable, match="fewer than 4 fragments"):
             await o.get("k")
+
+
+async def test_fragments_are_read_from_disks_that_their_row_does_not_name(tmp_path, monkeypatch):
+    async with coded_operations(tmp_path, Coded(2, 1)) as o:
+        found, [stripe] = await put_whole(o, "k", data := random_bytes(SIZE))
+        shifted = (replace(one, holders=stripe.holders[index - 1]) for index, one in enumerate(stripe.fragments))
+        stripes, read = (replace(stripe, fragments=tuple(shifted)),), o.meta.read
+
+        async def read_shifted(query, **options):
+            return StripesFound(stripes) if isinstance(query, GetStripes) else await read(query, **options)
+
+        monkeypatch.setattr(o.meta, "read", read_shifted)
+        assert await o.content(replace(found, stripes=stripes)) == data
 
 
 async def test_decoded_bytes_are_verified_against_the_id_of_the_chunk(tmp_path):
