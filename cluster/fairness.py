@@ -9,11 +9,15 @@ Two rules apply to each such resource:
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from math import inf
 
 import trio
 
 HELD_PER_FREE = 8
 """A caller that is alone gets eight ninths of a resource (chosen)."""
+
+ADVANCING_S = 40.0
+"""How long a task waits in a queue that advances. Clients give up after 60 s."""
 
 OWN_WORK = ""
 """The caller of work that belongs to no request. It may use all of a resource."""
@@ -69,6 +73,7 @@ class FairSlots:
         self.taken = 0
         self.held: dict[str, int] = {}
         self.waiting = FairQueue[trio.Event](self.held)
+        self._served_at = -inf  # when the last waiting task got a slot
 
     def take_nowait(self, caller: str, most: int | None = None) -> bool:
         """Take a slot if the caller may have one at once. `most` replaces the number of slots for this call."""
@@ -79,9 +84,13 @@ class FairSlots:
         self.taken += 1
         return True
 
-    async def take(self, caller: str, deadline: float) -> bool:
-        """Wait for a slot; False if the deadline comes first. After a cancellation no slot is taken."""
-        granted = trio.Event()
+    async def take(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
+        """Wait for a slot; False if the deadline comes first. After a cancellation no slot is taken.
+
+        With `follows_queue` the wait begins anew whenever another task is served, for `ADVANCING_S` at most.
+        """
+        granted, began = trio.Event(), trio.current_time()
+        wait_s = deadline - began
         self.waiting.add(caller, granted)
         try:
             self._grant()
@@ -89,6 +98,8 @@ class FairSlots:
                 with trio.move_on_at(min(deadline, now + _RECHECK_S)):
                     await granted.wait()
                 self._grant()
+                if follows_queue:
+                    deadline = max(deadline, min(self._served_at + wait_s, began + ADVANCING_S))
         except BaseException:
             if granted.is_set():
                 self.release(caller)
@@ -118,4 +129,5 @@ class FairSlots:
             self.waiting.remove(caller, granted)
             self.held[caller] = self.held.get(caller, 0) + 1
             self.taken += 1
+            self._served_at = trio.current_time()
             granted.set()

@@ -26,7 +26,7 @@ from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
-"""How long a request to the object port waits for a place (chosen: as long as for memory)."""
+"""How long a request to the object port waits while the queue for places stands still (chosen: as for memory)."""
 
 LOOK_UP_WAIT_S = 1.0
 """How long a request waits until its credentials may be looked up (chosen)."""
@@ -140,7 +140,7 @@ class Ticket(msgspec.Struct):
             # An overload lowers the number of places, but a user without any has not caused that overload.
             if not slots.take_nowait(caller, places.highest if user and caller not in slots.held else None):
                 may_have_waited = True
-                if not await slots.take(caller, trio.current_time() + places.wait_s):
+                if not await slots.take(caller, trio.current_time() + places.wait_s, follows_queue=True):
                     raise _too_many(slots.most(), slots.held.get(caller, 0))
             self.has_place = True
             if may_have_waited and request is not None:

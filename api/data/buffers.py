@@ -26,7 +26,7 @@ from math import inf
 import trio
 
 from cluster.errors import Refused, Unavailable
-from cluster.fairness import FairQueue, current_caller, is_within_share
+from cluster.fairness import ADVANCING_S, FairQueue, current_caller, is_within_share
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
@@ -42,9 +42,6 @@ A byte costs a quarter of what it does in a small buffer (measured).
 
 HELD_S = 2.0
 """For how long a client may keep one buffer in use while others wait for one (chosen, not measured)."""
-
-ADVANCING_S = 40.0
-"""How long a task waits in a queue that advances. Clients give up after 60 s."""
 
 TRIM_S = 10.0
 """Interval of `BufferPool.trim` (chosen)."""

@@ -14,8 +14,9 @@ Rules:
 * While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **patience**.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
-* A call that runs out of time ends with Overloaded if a leader has answered another call meanwhile, and during the last
-  `ATTEMPT_S`: there is a quorum then. Otherwise it ends with NoQuorum.
+* There is a quorum if a leader has answered another call since this call began, and during the last `ATTEMPT_S`. A call
+  that runs out of time then only waits behind other calls, so it gets `BUSY_S` more as patience. It ends with
+  Overloaded when the patience is used up. Without such an answer it ends with NoQuorum.
 * `not_after` is computed from the state time last seen, never from the wall clock.
 * A member that does not lead is excluded until all other members were tried. After a round without a leader the call
   backs off.
@@ -66,6 +67,9 @@ SYNCS_PER_REQUEST = 12
 
 PATIENCE_S_MAX = 25.0
 """Far below the minute for which a result outlives `not_after`, and below the timeouts of common S3 clients."""
+
+BUSY_S = 3 * ATTEMPT_S
+"""The time that a call gains each time it runs out of time while there is a quorum (chosen)."""
 
 PATIENCE_KEPT_S = 10.0
 """How long the report of a slow sync counts. A client asks each member again within this time."""
@@ -232,7 +236,12 @@ class RetryState:
             self._rounds += 1
             if now + delay < self._deadline + patience_s:
                 return Backoff(delay)
-        raise self._final(None, has_quorum=self._members.has_quorum(now, self._began)) from self._last
+        has_quorum = self._members.has_quorum(now, self._began)
+        if has_quorum and now + ATTEMPT_S < self._deadline + PATIENCE_S_MAX:
+            self._patience_s = min(PATIENCE_S_MAX, now + BUSY_S - self._deadline)
+            self._excluded.clear()
+            return Backoff(self._members.backoff(0))  # a commit needs a later `not_after` before it is sent again
+        raise self._final(None, has_quorum=has_quorum) from self._last
 
     def failed(self, error: TrilithError) -> None:
         """Exclude this member. Raises the final error, unless another member can be tried."""

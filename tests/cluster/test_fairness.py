@@ -2,6 +2,7 @@
 
 from math import inf
 
+import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
@@ -39,6 +40,26 @@ async def test_a_wait_that_ends_or_is_cancelled_holds_nothing(autojump_clock):
         nursery.cancel_scope.cancel()
         slots.release("a")  # goes to the task that is already cancelled
     assert (slots.taken, slots.held, slots.waiting.callers) == (0, {}, {})
+
+
+@pytest.mark.parametrize(("turn_s", "served"), [(3, 13), (6, 0)])
+async def test_tasks_wait_for_as_long_as_their_queue_advances(autojump_clock, turn_s, served):
+    slots, outcomes = FairSlots(lambda: 1), []
+
+    async def work():
+        await trio.sleep(turn_s)
+        slots.release("a")
+
+    async def wait_and_work():
+        outcomes.append(is_served := await slots.take("a", trio.current_time() + 5, follows_queue=True))
+        if is_served:
+            await work()
+
+    fill(slots, "a")
+    async with trio.open_nursery() as nursery:
+        for task in [work] + [wait_and_work] * 20:
+            nursery.start_soon(task)
+    assert sum(outcomes) == served
 
 
 async def test_a_waiting_task_gets_a_slot_that_has_become_idle(autojump_clock):

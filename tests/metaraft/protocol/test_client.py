@@ -25,7 +25,7 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.protocol.results import Failed
-from metaraft.protocol.retry import Members, Read, Send
+from metaraft.protocol.retry import Commit, Members, Read, Send
 from metaraft.server.proposals import not_leader
 from tests.folders import short_folder
 from tests.metaraft.cluster import identity, soon
@@ -409,19 +409,37 @@ def test_reads_tell_the_client_which_rules_have_changed() -> None:
     assert not changes.extended(10, (100,)).leave_valid((1,), 8)  # a step is unknown
 
 
-@pytest.mark.parametrize(
-    ("began", "answered_at", "code"), [(1, 2, "NoQuorum"), (1, 8.5, "Overloaded"), (8.6, 8.5, "NoQuorum")]
-)
-def test_a_call_out_of_time_reports_no_quorum_only_if_no_leader_answers_others(
-    began: float, answered_at: float, code: str
-) -> None:
+def answer_another_call(members: Members, now: float) -> None:
+    (other := Read(members, ListBuckets(), deadline=now + 1)).next(now)
+    other.answered(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), now)
+
+
+@pytest.mark.parametrize(("began", "answered_at"), [(1, 2), (8.6, 8.5)])
+def test_a_call_out_of_time_reports_no_quorum_if_no_leader_answers_others(began: float, answered_at: float) -> None:
     members = Members((1,), Random(1))
     members.changed(1, True)
-    late, other = (Read(members, ListBuckets(), deadline=9.0) for _ in range(2))
-    late.next(began)
-    other.next(answered_at)
-    other.answered(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), answered_at)
+    (late := Read(members, ListBuckets(), deadline=9.0)).next(began)
+    answer_another_call(members, answered_at)
     late.failed(Unavailable("DeadlineExceeded", "no response"))
     with pytest.raises(Unavailable) as raised:
         late.next(9.0)
-    assert raised.value.code == code
+    assert raised.value.code == "NoQuorum"
+
+
+@pytest.mark.parametrize(("answers_until", "code", "ends_at"), [(11, "NoQuorum", 14), (99, "Overloaded", 30)])
+def test_a_commit_waits_beyond_its_deadline_while_the_leader_answers_others(
+    answers_until: float, code: str, ends_at: float
+) -> None:
+    members, now = Members((1,), Random(1)), 0.0
+    members.changed(1, True)
+    members.saw(NOW_MS, now)
+    late = Commit(members, Touch(), key=bytes(16), deadline=5.0)
+    with pytest.raises(Unavailable) as raised:  # noqa: PT012 - only `next` raises
+        while True:
+            if isinstance(step := late.next(now), Send):
+                assert _decode_envelope(step.body).not_after_ms > NOW_MS + 1000 * step.until
+                late.failed(Unavailable("DeadlineExceeded", "it was not proposed in time"))
+            now = step.until if isinstance(step, Send) else now + step.seconds
+            if now < answers_until:
+                answer_another_call(members, now)
+    assert (raised.value.code, now) == (code, pytest.approx(ends_at, abs=1.5))
