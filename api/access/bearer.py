@@ -1,6 +1,7 @@
 """Authenticates requests of the native dialect: `Authorization: Bearer ACCESS:SECRET` or HTTP Basic (RFC 6750, 7617).
 The command sends a signature instead (`api.http.signatures`). Its request is reduced to the parts that the signature
-covers.
+covers. A process accepts each signature once, so a recorded request cannot be sent to it again. Other processes do not
+learn of the signature, because that would take a commit for each request.
 
 The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
 wrong key is refused even where none is needed, and never treated as an anonymous request.
@@ -13,6 +14,7 @@ import base64
 import binascii
 import hmac
 import time
+from collections import OrderedDict
 from collections.abc import Callable
 from copy import replace
 
@@ -41,6 +43,9 @@ first scheme of a value."""
 SKEW_S_MAX = 15 * 60
 """How long a signature is valid before and after its time, as in S3."""
 
+USED_SIGNATURES_MAX = 10_000
+"""A port remembers the signatures of so many reads, and of as many other requests (chosen: 3 MiB together)."""
+
 _UNSIGNED = ("authorization", "host", "user-agent")
 
 
@@ -49,6 +54,7 @@ class Authenticator:
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
+        self._used_by_reads, self._used_by_writes = OrderedDict[int, None](), OrderedDict[int, None]()
 
     async def authenticate(
         self, authorization: str | None, *, deadline: float, trace_id: str, notes: Notes | None = None
@@ -85,6 +91,7 @@ class Authenticator:
 
         known = await self._key_or_role(claim.access_key, matches, request)
         require_recent(claim)
+        _use_once(claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes)
         if (ticket := current_ticket.get()) is not None:
             await ticket.enter(request, known.principal)
         key = RequestKey(known.secret, claim.nonce)
@@ -154,6 +161,17 @@ def require_recent(claim: Claim) -> None:
     if (skew_s := abs(now - claim.signed_at)) > SKEW_S_MAX:
         message = f"the time of the signature is {skew_s} s from the server's clock; at most {SKEW_S_MAX} s are allowed"
         raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
+
+
+def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
+    """Raises Refused (RequestTimeTooSkewed) if the nonce was used. The command of each release answers that error with
+    a new signature, so it gets past a proxy that has repeated its request."""
+    if (nonce := int(claim.nonce, 16)) in used:
+        message = "this signature has been used already; each request needs a new one"
+        raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(int(time.time()))})
+    used[nonce] = None
+    if len(used) > USED_SIGNATURES_MAX:
+        used.popitem(last=False)
 
 
 def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:

@@ -109,6 +109,28 @@ async def test_a_request_that_was_changed_on_its_way_has_no_effect():
         assert await call(access, "GET") == b"new"
 
 
+@pytest.mark.parametrize(("method", "content"), [("PUT", b"old"), ("DELETE", None), ("GET", None)])
+async def test_a_recorded_request_cannot_be_sent_again(method, content):
+    async with running_cluster() as cluster, served(cluster) as access:
+        await call(access, "PUT", b"first")
+        async with relayed(access.endpoint, capture := bytearray()) as url:
+            await call(replace(access, endpoint=url), method, content)
+        await call(access, "PUT", b"later")
+        async with await trio.open_tcp_stream("127.0.0.1", int(access.endpoint.rpartition(":")[2])) as stream:
+            await stream.send_all(capture[: capture.index(b"HTTP/1.1 20")])
+            assert (await stream.receive_some()).startswith(b"HTTP/1.1 4")
+        assert await call(access, "GET") == b"later"
+
+
+async def test_the_command_signs_again_if_its_signature_has_been_used(monkeypatch):
+    nonces = iter(["0" * 32, "0" * 32, "1" * 32])
+    monkeypatch.setattr(signing, "secrets", SimpleNamespace(token_hex=lambda _size: next(nonces)))
+    async with running_cluster() as cluster, served(cluster) as access:
+        await call(access, "PUT", b"first")
+        await call(access, "PUT", b"second")
+        assert [*nonces] == []
+
+
 async def test_an_old_signature_is_refused_and_a_client_with_a_wrong_clock_adapts(monkeypatch):
     monkeypatch.setattr(signing, "time", SimpleNamespace(time=lambda: time.time() - 3600))
     async with running_cluster() as cluster, served(cluster) as access:
