@@ -224,5 +224,5 @@ async def take_large_place() -> float:
 
 
 def _too_many(most: int, held: int) -> Unavailable:
-    message = f"this caller has {held} of the {most} places for requests in progress, and can get no more; try again"
+    message = f"this caller has {held} requests in progress, and can get no more of the {most} places; try again"
     return Unavailable("SlowDown", message, limit={"requests_in_flight_max": most}, retry_after_s=1)
