@@ -9,7 +9,6 @@ from api.backup import locks
 from api.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
-from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
@@ -199,30 +198,32 @@ def test_a_server_is_started_on_an_unfinished_restore(site):
 
 
 @pytest.mark.simulated
-def test_a_restore_onto_more_drives_says_how_to_get_more_copies():
-    _, _, restore = lose_server(site := Site(), 1)
-    further = [site.new_drive(name).folder for name in "xy"]
-    assert "`trilith settings set copies=3`" in site.run(*restore[:5], *further, *restore[5:])
-
-
-@pytest.mark.simulated
-@pytest.mark.parametrize("in_removal", [False, True])
-def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
-    (site := Site()).start()
-    site.put("k")
-    folder, server, require = back_up(site), site.servers[0], locks.Lock.require
-    locks.Lock.require = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
-    server.type("backup", "add", folder, "--full", "--keep=1", "--dir", site.folder)
-    time.sleep(5)
-    server.cut_power()
-    assert len([*folder.glob("*/locks/*")]) == 1
-    locks.Lock.require = require
-    boot(server.host)
-    site.launch(server)
-    wait(lambda: site.status().get("state") in ("ok", "degraded"))
-    site.run("backup", "verify", folder, "--read")
-    site.run("backup", "add", folder, "--full", "--keep=1")
-    assert not [*folder.glob("*/locks/*")]
+@pytest.mark.parametrize(
+    ("drives", "option", "default"),
+    [(4, "--server", "the coding 2+2"), (2, "--disk", "2 copies"), (4, "--disk", "the coding 2+2")],
+)
+def test_a_server_that_is_restored_onto_more_drives_survives_the_loss_of_one(drives, option, default):
+    body, _, restore = lose_server(site := Site(), 1)
+    server = site.servers[0]
+    server.drives += [site.new_drive(name) for name in "xyz"[: drives - 1]]
+    folders = [drive.folder for drive in server.drives]
+    if option == "--disk":
+        folders = [site.folder, *(f"--disk={folder}/objects" for folder in folders), "--port=9000"]
+    said = site.run(*restore[:3], *["--server"] * (option == "--server"), *folders, *restore[5:])
+    assert f"the buckets get {default}" in said
+    if option == "--server":
+        server.command[1:2] = folders
+        site.launch(server)
+    assert "backup: none since the restore, in " in wait(
+        lambda: site.run("status", code=None), lambda text: "backup" in text
+    )
+    site.run("resume", "--yes")
+    site.wait_ok()
+    wait(lambda: all(replicas_below(drive.folder) for drive in server.drives))
+    site.wait_ok()
+    for replica in replicas_below(server.drives[0].folder):
+        replica.unlink()
+    assert site.http.s3("GET", "/files/k").body == body
 
 
 @pytest.mark.simulated

@@ -93,6 +93,19 @@ def reshape(config: Config, new: Sequence[Path]) -> None:
         change_layout(config, partial(_finished, config, len(staying), layout.leaving))
 
 
+def fit_restored(config: Config) -> str:
+    """Give the buckets the default of the present drives, if the layout is that of a smaller server in a backup. The
+    steward changes the objects afterwards. Returns a description of the default if it has changed, or else ""."""
+    layout, drives = read_layout(config), len(config.chunkd)
+    if not layout.follows(config) or layout.drives >= drives:
+        return ""
+    _fit_default(config, drives)
+    config = _reloaded(config)
+    _administer(config, partial(_fit_buckets, read_layout(config), drives))
+    change_layout(config, partial(_finished, config, drives, ()))
+    return "" if default_of(config) == layout.automatic[0] else _describe(default_of(config))
+
+
 def take_folder(config: Config, folder: Path, observer: Observer = UNOBSERVED) -> None:
     """Add a disk in a folder of a server. A disk that the folder has already is used again."""
     adopt_old(config, folder, observer, plan=False, discard_newer=False)

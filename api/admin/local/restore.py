@@ -18,6 +18,7 @@ import msgspec
 
 from api.admin.action import Observer
 from api.admin.check.consistency import Report, check_consistency
+from api.admin.local.reshape import fit_restored
 from api.admin.session import administer
 from api.backup.destination import Destination, Run
 from api.backup.fill import Filled, fill_from
@@ -34,6 +35,7 @@ from api.backup.verified import (
     when,
 )
 from api.backup.verify import verify_content
+from api.data.coding.bucket_schemes import parse_scheme, space_factor
 from api.host.background import start_detached, stop_cluster, wait_until
 from api.host.foreground import READY_S
 from api.host.spec import HostSpec
@@ -50,6 +52,7 @@ from cluster.local.create import Origin, Shape, create, require_utf8_path
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.owner import act_as_owner
 from cluster.local.restored import Restored, Snapshot, note_restoring, read_restored, restored_run, restoring_from
+from cluster.local.server_layout import assumed_layout, change_layout, default_for, parity_of
 from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import unpack_setup
 from cluster.local.sudo import require_access
@@ -62,12 +65,14 @@ from metaraft.backup.backup_file import read_setup
 
 
 class RestoredContent(NamedTuple):
-    """What a restore has stored, and the check afterwards. It `is_whole` if every object has its content."""
+    """What a restore has stored, and the check afterwards. It `is_whole` if every object has its content. `default` is
+    the protection that the buckets of a server get because they have more drives than before, or else empty."""
 
     run: str
     filled: Filled
     check: Report
     is_whole: bool
+    default: str
 
 
 @dataclass(frozen=True)
@@ -163,13 +168,25 @@ class FullRestore:
                 made = create(self.folder, self.shape, origin)
                 if self.shape.is_server and len(made.chunkd) > 1:
                     note_automatic(made, len(made.api))
+                if origin.setup is not None and origin.setup.is_server and not self.shape.address:
+                    self._note_former_size(made, len(origin.setup.config.chunkd), run)
         say_lost_keys([key for key in found.access_keys if not key.opens])
         self.observer.note(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
 
-    def _require_room(self, run: Run) -> None:
+    def _note_former_size(self, made: Config, former_drives: int, run: Run) -> None:
+        """Let `fill` give a server's buckets the protection of more drives, if these have room for that."""
+        drives = len(self.shape.disks)
+        if drives > former_drives:
+            default = parse_scheme(default_for(drives, parity_of(made.coded)))
+            if self._free_bytes() > (1 + space_factor(default)) * run.content_bytes:  # a rewrite keeps the old chunks
+                change_layout(made, lambda _: assumed_layout(made, former_drives))
+
+    def _free_bytes(self) -> int:
         folders = [_existing(Path(disk)) for disk in self.shape.disks or (self.folder,)]
-        free = sum({folder.stat().st_dev: free_bytes(folder) for folder in folders}.values())
-        if free < run.content_bytes and not self.hosts_first:
+        return sum({folder.stat().st_dev: free_bytes(folder) for folder in folders}.values())
+
+    def _require_room(self, run: Run) -> None:
+        if (free := self._free_bytes()) < run.content_bytes and not self.hosts_first:
             lack = f"the content has {human_bytes(run.content_bytes)}, and the disks have {human_bytes(free)} free"
             raise Refused("NoRoom", f"{lack}; give further --disk folders, or --address and --hosts-first")
 
@@ -187,9 +204,11 @@ class FullRestore:
             filled = fill_from(config, self.source, self.key_file, progress)
         report = administer(config, partial(check_consistency, repair=True))
         is_whole = not (report.objects_missing or (report.missing and report.untraced))
+        default = ""
         if is_whole or self.lose_chunks:
+            default = fit_restored(config)
             note_restoring(Path(config.base), "")
-        return RestoredContent(run, filled, report, is_whole)
+        return RestoredContent(run, filled, report, is_whole, default)
 
 
 def restore_file(

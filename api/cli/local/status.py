@@ -216,7 +216,8 @@ def _backups(facts: StatusFacts) -> Iterator[str]:
         return
     for one in facts.backups:
         kind = "incomplete" if one.lost_chunks else "full" if one.full else "only metadata"
-        last = "none yet" if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
+        none = "none since the restore" if facts.paused else "none yet"
+        last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
         every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
         running = "" if one.progress is None else f"; running, {min(99, int(100 * one.progress))} % done"
         if one.age_s is not None or every or running:

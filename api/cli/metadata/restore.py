@@ -145,7 +145,7 @@ def restore(
 
 def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_server: bool, as_json: bool) -> None:
     """Print the result of a full restore. Exits with INCOMPLETE unless every object has its content."""
-    run, filled, report, is_whole = done
+    run, filled, report, is_whole, default = done
     if as_json:
         print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
     else:
@@ -162,7 +162,9 @@ def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_se
         say(f"{plural(short, 'chunk has', 'chunks have')} fewer disks than the bucket asks for")
     if report.thin:
         say("such a bucket takes no writes until `trilith disk add` or `trilith bucket set NAME --copies N`")
-    if config.copies == 1 < len(config.chunkd) and not config.coded:
+    if default:
+        say(f"On these drives the buckets get {default}; their objects follow, at the latest after `trilith resume`")
+    elif config.copies == 1 < len(config.chunkd) and not config.coded:
         copies = min(3, len(config.chunkd))
         commands = f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
         say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
