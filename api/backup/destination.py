@@ -262,7 +262,8 @@ class Destination:
         self.progress.start("fetching the metadata", run.metadata.size)
         with open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
             for part in self.read_parts(f"{run.name}.metadata", run.metadata_parts):
-                self.progress.add(opened.write(part))
+                self.progress.add(max(0, min(len(part), run.metadata.size - opened.tell())))  # without the footer
+                opened.write(part)
 
     def write_chunk_ids(self, run_name: str, chunk_ids: Iterable[bytes]) -> list[int]:
         """Store sorted ids, and return the sizes of their parts."""

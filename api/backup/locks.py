@@ -27,6 +27,7 @@ from api.backup.stores import HOLE, Listed, Store
 from api.client.http import status_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.process import start_time
+from cluster.text import plural
 
 EXPIRY_S = 1200.0
 WAIT_S = 60.0
@@ -154,10 +155,11 @@ class Lock:
             elif conflicts:
                 doing = "removing runs from" if name[1] == "exclusive" else "using"
                 where = "this machine" if name[2] == _machine() else "another machine, container or boot"
+                left_s = EXPIRY_S - (own[-1].written_s - files[-1].written_s)
                 raise Unavailable(
                     "DestinationBusy",
-                    f"process {name[3]} of {where} is {doing} the destination; if it was killed, its lock "
-                    f"ends within {EXPIRY_S / 60:.0f} minutes",
+                    f"process {name[3]} of {where} is {doing} the destination. If it was killed, its lock ends "
+                    f"in {plural(1 + int(left_s // 60), 'minute')}, or when you delete its files {name[0]}*",
                 )
         for file in ended:
             if not self._store.delete(file.name, or_hide=True):

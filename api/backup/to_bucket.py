@@ -168,6 +168,8 @@ class _Keys:
             versions = [replace(versions[0], null=True)]
         live, current = self._live(key), versions[0]
         there = {*map(_identity, live)}
+        for one in live:
+            self.writer.finish(key, Which.of(id_of(one)))
         healed = sum(self._heal(by_revision[one.revision], id_of(one)) for one in versions if _identity(one) in there)
         if (plan := plan_key(versions, live, overwrite=self.overwrite, began=self.began)) is None:
             return Taken("newer")

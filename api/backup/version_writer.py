@@ -32,7 +32,7 @@ from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.steward.cluster_keys import FileSealer
 from chunkd.protocol.chunk_format import name_chunk
-from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError, suppress_refused
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.chunks import Ack, StoredChunk, StoredFragment
 from metaraft.protocol.commands.locks import SetRetention
@@ -55,6 +55,7 @@ from metaraft.protocol.model import (
     scheme_for,
 )
 from metaraft.protocol.originals import Original, version_id
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.results import ObjectDone
 from metaraft.state.uploads import NONCE_BYTES
 
@@ -103,10 +104,21 @@ class VersionWriter:
         if bucket.lock.default is None or lock.retention is not None:
             return self._write(key, version, original, condition)
         done = self._write(key, replace(version, lock=Lock(_ENDED, lock.hold)), original, condition)
-        self.commit(
-            SetRetention(bucket.name, key, None, Which.of(version_id(done.revision, done.null, done.stored_id)))
-        )
+        self._remove_ended(key, Which.of(version_id(done.revision, done.null, done.stored_id)))
         return done
+
+    def finish(self, key: str, which: Which) -> None:
+        """Complete the write of a version, if an earlier command was killed before it had removed `_ENDED`."""
+        if self._bucket.lock is not None:
+            with suppress_refused("NoSuchKey", "NoSuchVersion"):
+                query = GetObject(self._bucket.name, key, with_holders=False, which=which)
+                lock = self._cluster.call(self._cluster.admin.meta.read, query).version.lock
+                if lock is not None and lock.retention == _ENDED:
+                    self._remove_ended(key, which)
+
+    def _remove_ended(self, key: str, which: Which) -> None:
+        with suppress_refused("ObjectLocked"):  # a client has set a retention meanwhile
+            self.commit(SetRetention(self._bucket.name, key, None, which))
 
     def _write(self, key: str, version: Version, original: Original, condition: Condition) -> ObjectDone:
         bucket, body = self._bucket, version.body

@@ -204,7 +204,7 @@ async def test_a_deleted_bucket_comes_back_without_its_links(tmp_path):
         assert (await site.cluster.call("GET", link["path"], key=None)).status == 403
 
 
-async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path):
+async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path, monkeypatch):
     async with with_s3(tmp_path) as (site, s3):
         await site.commit(CreateBucket("vault", "", Replicated(3), lock=BucketLock()))
         for key, hold in (("free", "OFF"), ("held", "ON")):
@@ -212,6 +212,9 @@ async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path):
             await blocking((await blocking(s3.send, "PUT", f"/vault/{key}", b"x", {}, headers)).body)
         await site.add()
         await site.commit(CreateBucket("strict", "", Replicated(3), lock=BucketLock(DefaultRetention("COMPLIANCE", 7))))
+        with monkeypatch.context() as patch:  # as if the first attempt were killed after each write
+            patch.setattr(version_writer.VersionWriter, "_remove_ended", lambda *_: None)
+            await get(site, "vault/free", "--into", "strict")
         assert (await get(site, "vault", "--into", "strict"))["notes"] == []
         assert await blocking(history, s3, "strict") == await blocking(history, s3, "vault")
         assert "gone from 1 of the versions" in (await get(site, "vault", "--into", "default"))["notes"][0]

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from api.backup import __main__ as scheduled
 from api.backup import locks
 from api.backup.locks import EXPIRY_S, Lock
 from api.backup.stores import FolderStore
@@ -63,6 +64,19 @@ def test_the_lock_of_a_frozen_holder_expires(tmp_path):
         assert can_lock(tmp_path, True)
 
 
+def test_a_refusal_says_when_a_foreign_lock_ends_and_which_files_end_it_at_once(tmp_path):
+    FolderStore(tmp_path).write(name := "locks/exclusive-abc-7-1-0a0b0c0d000000", [b"x"])
+    os.utime(tmp_path / name, (then := time.time() - 17.5 * 60, then))
+    with (
+        pytest.raises(Unavailable, match="ends in 3 minutes") as raised,
+        Lock(FolderStore(tmp_path), exclusive=False).held(),
+    ):
+        pass
+    for file in tmp_path.glob(raised.value.message.split()[-1]):
+        file.unlink()
+    assert can_lock(tmp_path, False)
+
+
 def test_a_late_renewal_does_not_revive_a_lock(tmp_path, monkeypatch):
     with Lock(FolderStore(tmp_path), exclusive=True).held() as lock:
         later = locks._now() + 0.6 * EXPIRY_S
@@ -109,3 +123,12 @@ def test_a_command_waits_without_its_lock_until_the_other_has_ended(tmp_path, mo
     monkeypatch.setattr(locks, "WAIT_S", 60)
     monkeypatch.setattr(locks, "time", SimpleNamespace(**vars(time) | {"sleep": end_other}))
     assert can_lock(tmp_path, True)
+
+
+def test_a_pause_of_the_machine_leaves_a_stopped_run_time_to_release_its_lock(monkeypatch):
+    steps = []
+    monkeypatch.setattr(scheduled, "time", SimpleNamespace(sleep=steps.append))
+    monkeypatch.setattr(scheduled, "os", SimpleNamespace(_exit=steps.append))
+    scheduled._end_late()
+    *waits, code = steps
+    assert (code, sum(waits), max(waits) <= 1) == (1, pytest.approx(10), True)  # a pause uses up one wait at most
