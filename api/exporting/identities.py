@@ -23,6 +23,7 @@ from api.declarations.rights import document_of_rights
 from api.declarations.schema import Declaration, GroupTable, KeyTable, UserTable
 from api.declarations.site import Site
 from api.exporting.policies import ARN, DENY_ALL, Translation, denials_for, document_of, for_identity
+from api.exporting.takeover_losses import TakeoverLosses
 from api.http.timestamps import parse_iso_ms
 from api.iam.entities.aws_policies import DOCUMENTS, OF_MINIO
 from api.minio.admin.access_keys import name_and_description
@@ -41,6 +42,7 @@ class Identities(NamedTuple):
 
     declaration: Declaration
     restricted_keys: frozenset[str]
+    losses: TakeoverLosses
 
 
 async def read_identities(site: Site) -> Identities:
@@ -50,7 +52,8 @@ async def read_identities(site: Site) -> Identities:
         page = await site.read(ListNamedKeys(after))
         restricted |= {one.name for one in page.keys if one.key and EVERYBODY not in one.key.users}
         after, more = page.keys[-1].name if page.keys else "", page.more
-    return Identities((await export(site, with_secrets=True)).declaration, frozenset(restricted - {DEFAULT_KEY}))
+    declaration = (await export(site, with_secrets=True)).declaration
+    return Identities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakeoverLosses.of(site.config))
 
 
 @dataclass(frozen=True, slots=True)

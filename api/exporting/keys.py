@@ -9,6 +9,7 @@ from api.client.s3_writes import lock_in, put_document, raise_lock, tagging_docu
 from api.exporting.difference import Identity, KeyDifference, differ
 from api.exporting.encryption import Encryption
 from api.exporting.stores import VERSION_ID, Kind, seen_from_here
+from api.exporting.takeover_losses import TakeoverLosses
 from api.exporting.transfer import Sending
 from api.http.storage_classes import STORAGE_CLASS
 from api.http.timestamps import iso_time
@@ -55,6 +56,7 @@ class KeySender:
     has_lock: bool
     has_acls: bool
     deletes: bool
+    losses: TakeoverLosses
 
     def send(self, key: str, listed: KeyDifference, stores: Stores) -> None:
         """Send the missing versions of a key in their order. After a failure, no newer version is sent."""
@@ -77,6 +79,8 @@ class KeySender:
         def attempt(copy: Version, _: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
                 if not copy.marker:
+                    if self.losses.may_have(self.bucket, copy.key, copy.modified_ms or 0):
+                        raise Refused("OnlyCopy", "the takeover may have left it out, so only you can remove it")
                     self._release(copy, stores)
                 self._delete(copy, stores)
                 self.report.add_deleted()

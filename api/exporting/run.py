@@ -19,6 +19,7 @@ from api.exporting.identities import Identities, plan_identities
 from api.exporting.keys import KeySender
 from api.exporting.settings import TargetSettings
 from api.exporting.stores import ClusterClient, Kind, TargetClient, seen_from_here
+from api.exporting.takeover_losses import TakeoverLosses
 from api.exporting.users import Users
 from api.importing.alignment import mark_of_copy, mark_of_losses
 from api.importing.behaviour import drops_leading_slashes
@@ -257,17 +258,18 @@ class Export(contextlib.ExitStack):
         plan.buckets.append(sizes)
 
     def _sender(self, name: str, kind: Kind, *, versioned: bool, has_lock: bool, has_acls: bool) -> KeySender:
-        restricted = self._identities.restricted_keys if self._identities and kind == "minio" else ()
+        known = self._identities if kind == "minio" else None
         return KeySender(
             name,
             kind,
             self._record,
             self.report,
-            Encryption(name, restricted, allows_plain=self._options.allows_plain),
+            Encryption(name, known.restricted_keys if known else (), allows_plain=self._options.allows_plain),
             versioned=versioned,
             has_lock=has_lock,
             has_acls=has_acls,
             deletes=self._options.deletes,
+            losses=known.losses if known else TakeoverLosses(),
         )
 
     @contextlib.contextmanager

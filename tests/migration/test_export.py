@@ -20,7 +20,7 @@ from tests.folders import DISK, short_folder
 from tests.migration.facts import differences, read_facts
 from tests.migration.filling import admin, configure, fill, put, upload
 from tests.migration.killed import FROZEN, kill_all
-from tests.migration.stores import ENCODING, KEY_NAME, ROOT, VARIABLES, Service, Store
+from tests.migration.stores import ENCODING, KEY_NAME, ROOT, VARIABLES, Service, Store, damage
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -281,6 +281,22 @@ def test_without_delete_the_target_keeps_what_only_it_has_and_does_not_publish_i
     assert {name.partition(" ")[0] for name in report["errors"]} == {"vault", "vault/kept"}
     assert target._replace(key=None).must("GET", "/box/both").body == b"older"
     assert [target.send("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [404, 404, 200]
+
+
+@pytest.mark.parametrize("count", [1, 6])
+def test_delete_spares_the_objects_that_the_takeover_has_left_out(top, stack, count):
+    with ExitStack() as first:
+        put(old := minio(first, top / "data"), "/box")
+        for key in ("deleted", *range(count)):
+            put(old, f"/box/{key}", random_bytes(200_000))
+    for key in range(count):
+        damage(top / "data", f"box/{key}")
+    variables = VARIABLES | ENCODING | {"TRILITH_ACCEPT_LOSSES": str(count)}
+    site = Site(stack.enter_context(Service(TRILITH, [top / "data"], variables, "--apis=1")).ready(), top / "data", {})
+    site.store.must("DELETE", "/box/deleted")
+    report = site.export(target := minio(stack, top / "data"), "--delete", "--yes", code=8)
+    assert (report["deleted"], ["OnlyCopy" in why for why in report["errors"].values()]) == (1, [True] * count)
+    assert [target.send("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
 
 
 def test_encrypted_objects_arrive_in_plain_text_only_on_request(top, stack):

@@ -73,3 +73,25 @@ async def test_a_store_gets_the_versions_and_settings_and_loses_what_was_removed
         facts = (lambda client: list(content(client, "box"))) if keeps_ids else without_identity
         with S3Client(source) as here, S3Client(target) as there:
             await in_thread(follow_changes, run, here, there, facts)
+
+
+@pytest.mark.slow
+async def test_each_refusal_names_its_cause_and_the_store():
+    def refusal(url, *words, secret=SECRET):
+        variables = {"TARGET_ACCESS_KEY_ID": ACCESS, "TARGET_SECRET_ACCESS_KEY": secret}
+        done = CliRunner().invoke(main, ["export", "s3", url, "--endpoint", source.endpoint, *words], env=variables)
+        assert done.exit_code not in (0, 8), done.output
+        return done.stderr
+
+    def check():
+        assert "is this cluster itself" in refusal(source.endpoint)
+        assert "this cluster has no bucket 'absent'" in refusal(target.endpoint, "absent")
+        assert "needs --yes or --plan" in refusal(target.endpoint, "--delete", "--json")
+        assert "nothing was changed; --yes goes on" in refusal(target.endpoint, "--delete")
+        assert "TARGET_SECRET_ACCESS_KEY" in refusal(target.endpoint, secret="")
+        said = refusal(target.endpoint, secret="wrong")
+        assert f"the target {target.endpoint}: " in said
+        assert "TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY need a key with all rights there" in said
+
+    async with running_cluster() as ours, served(ours) as source, running_cluster() as other, served(other) as target:
+        await in_thread(check)
