@@ -130,7 +130,11 @@ class Copies(Reads):
                     raise
                 is_durable = False
             else:
-                source_id = shown_version(origin.found.bucket, origin.found.version)
+                # A retry gets the first result, which does not name its source. The source may have changed since.
+                found = origin.found.version
+                is_source = found.revision < written.revision and found.size == written.size
+                is_source &= not shares or found.etag == written.etag
+                source_id = shown_version(origin.found.bucket, found) if is_source else None
                 return replace(written, source_version_id=source_id, encryption=self._keys.shown_for(choice))
 
     async def _origin(

@@ -195,6 +195,17 @@ async def test_a_retried_copy_returns_the_first_result_after_the_source_was_dele
     assert again.headers["x-amz-version-id"] == first.headers["x-amz-version-id"]
 
 
+@pytest.mark.parametrize("change", ["newer", "older"])
+async def test_a_retried_copy_names_no_other_version_as_its_source(s3: LocalDialect, change: str) -> None:
+    await s3.versioning()
+    for body in (DATA[::-1], DATA):
+        await s3.put("key", body)
+    source = (await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")).headers["x-amz-copy-source-version-id"]
+    await (s3.put("key", DATA) if change == "newer" else s3.delete(f"key?versionId={source}"))
+    again = await copy(s3, "bucket/key", amz_sdk_invocation_id="a1")
+    assert again.headers.get("x-amz-copy-source-version-id") in (source, None)
+
+
 async def test_a_source_that_changes_during_the_copy_is_copied_consistently(s3: LocalDialect) -> None:
     await s3.put("key", b"1", {"x-amz-meta-a": "1", "x-amz-website-redirect-location": "/1"})
     changed = False
