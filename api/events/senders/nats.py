@@ -4,8 +4,8 @@ A stream of JetStream acknowledges each message, and drops a repeated one by its
 acknowledged once the server has passed it to the present subscribers, if there are any.
 
 Subscribers also get each message that no stream acknowledges. So after such a message nothing is published until the
-server lists a stream for the subject. That list cannot decide beforehand: it lacks the streams of other accounts and
-domains, and the user may have no permission for it.
+server lists a stream for the subject, and that stream sends acknowledgements. That list cannot decide beforehand: it
+lacks the streams of other accounts and domains, and the user may have no permission for it.
 """
 
 import asyncio
@@ -125,8 +125,11 @@ class _Connection:
         known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # before our own timeout, which knows no reason
         advice = "add it to a stream, or add ?jetstream=off to the URL to reach only the present subscribers"
         missing = f"no stream of JetStream takes the subject {subject}; {advice}"
-        if known.seems_missing and not await self._lists_stream(wait_s):
-            raise BrokerError(missing)
+        if known.seems_missing:
+            if not (name := await self._listed_stream(wait_s)):
+                raise BrokerError(missing)
+            if await self._is_silent(name):
+                raise BrokerError(f"the stream {name} has no_ack; turn that off, or add ?jetstream=off to the URL")
         known.seems_missing = False
         try:
             headers = {"Nats-Msg-Id": unique, "id": message.id}
@@ -142,18 +145,23 @@ class _Connection:
         if known.is_listed is None:
             known.is_listed = False
             with suppress(TimeoutError):
-                known.is_listed = await self._lists_stream(0.1 * BROKER_WAIT_S)
+                known.is_listed = bool(await self._listed_stream(0.1 * BROKER_WAIT_S))
 
-    async def _lists_stream(self, wait_s: float) -> bool:
-        """Raises TimeoutError, also if a permission is missing."""
+    async def _listed_stream(self, wait_s: float) -> str:
+        """The name of the subject's stream, or "". Raises TimeoutError, also if a permission is missing."""
         try:
-            await self._client.jetstream(timeout=wait_s).find_stream_name_by_subject(self._url.path)
+            return await self._client.jetstream(timeout=wait_s).find_stream_name_by_subject(self._url.path)
         except TimeoutError:
             cause = self._error or "the server is silent"
             raise TimeoutError(f"no stream has acknowledged a message, and {_LOOKUP} shows none: {cause}") from None
         except Error:
-            return False
-        return True
+            return ""
+
+    async def _is_silent(self, stream: str) -> bool:
+        """Whether a stream is known to acknowledge no message. The user may lack the permission to ask."""
+        with suppress(TimeoutError, Error):
+            return (await self._client.jetstream(timeout=0.1 * BROKER_WAIT_S).stream_info(stream)).config.no_ack
+        return False
 
     async def _responds(self) -> bool:
         with suppress(TimeoutError, Error):

@@ -110,6 +110,22 @@ async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, mon
         assert await copies(nats, keys) == [1]
 
 
+async def test_a_stream_without_acknowledgements_is_named_and_gets_no_repetition(nats, monkeypatch):
+    def set_no_ack(no_ack):
+        options = {"name": "events", "subjects": ["events"], "no_ack": no_ack}
+        nats.with_stream(lambda streams: streams.update_stream(**options))
+
+    monkeypatch.setattr("api.events.senders.nats.BROKER_WAIT_S", 3.0)
+    await trio.to_thread.run_sync(set_no_ack, True)
+    async with connect(nats.destination) as sender:
+        for number, cause in enumerate(("no stream has acknowledged", "the stream events has no_ack")):
+            with pytest.raises(Unavailable, match=cause):
+                await sender.send(Message(str(number), "k", b"%d" % number))
+        await trio.to_thread.run_sync(set_no_ack, False)
+        await sender.send(Message("2", "k", b"2"))
+    assert await trio.to_thread.run_sync(nats.received) == [b"0", b"2"]
+
+
 async def test_a_stream_that_the_user_may_not_list_gets_messages_after_a_timeout(tmp_path, monkeypatch):
     class Unlisted(Nats):
         def prepare(self):
