@@ -73,6 +73,7 @@ _MESSAGES = {
 """The errors that clients recognize by their messages. The audit log has the reason of a refusal."""
 
 _COMMANDS = {
+    "revoke-tokens": "key remove",  # temporary credentials end with the key that has requested them
     "kms": "kms",
     "idp": "user",
     "config": "settings",
@@ -155,8 +156,8 @@ class AdminDialect:
             name = f"{provider[1]}/NAME"
         route = self._routes.get(f"{request.method} {name}")
         if route is None:
-            command = next((command for part, command in _COMMANDS.items() if part in name), "status")
-            advice = f"Use `trilith {command}` instead; `trilith --help` lists all commands."
+            command = next((command for part, command in _COMMANDS.items() if part in name), "")
+            advice = f"Use `trilith {command}` instead; " * bool(command) + "`trilith --help` lists all commands."
             message = f"This server does not have this call of MinIO's admin API. {advice}"
             if name == "trace" and "madmin-go" in request.headers.get("user-agent", ""):
                 return self._refused_trace(message)

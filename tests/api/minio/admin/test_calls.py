@@ -151,6 +151,8 @@ async def test_quota_and_info_show_the_cluster_and_other_calls_name_a_command():
         assert (info["mode"], info["usage"], info["backend"]["onlineDisks"]) == ("online", {"size": 3}, 3)
         assert (await root("GET datausageinfo"))["bucketsUsageInfo"] == {"default": {"size": 3, "objectsCount": 1}}
         assert "`trilith check`" in (await root("POST heal/", expect=501))["Message"]
+        assert "`trilith key remove`" in (await root("POST revoke-tokens/builtin", expect=501))["Message"]
+        assert "instead" not in (await root("POST speedtest", expect=501))["Message"]
         assert len((await root("GET storageinfo"))["Disks"]) == 3
         assert b"NoSuchBucket" in (await s3("GET", "/minio/admin/v3/info")).body  # a key in a bucket `minio`
 
