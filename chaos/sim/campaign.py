@@ -21,8 +21,9 @@ from cluster.text import plural
 FAULT = "fault: "
 
 
-class Tally(msgspec.Struct, frozen=True):
-    """The results of several seeds; a line of the file. `broken` has each violation by its seed."""
+class Tally(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The results of several seeds; a line of the file. `broken` has each violation by its seed, and `digests` the
+    digest of each seed of the whole product."""
 
     first_seed: int
     last_seed: int
@@ -31,6 +32,7 @@ class Tally(msgspec.Struct, frozen=True):
     cpu_s: float
     counts: dict[str, int]
     broken: dict[str, str]
+    digests: dict[str, str] = {}
 
 
 _encode = msgspec.json.Encoder().encode
@@ -115,6 +117,7 @@ def together(tallies: Iterable[Tally]) -> Tally:
         cpu_s=sum(tally.cpu_s for tally in tallies),
         counts=dict(sorted(counts.items())),
         broken=broken,
+        digests={seed: digest for tally in tallies for seed, digest in tally.digests.items()},
     )
 
 

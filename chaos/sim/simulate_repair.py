@@ -122,7 +122,9 @@ class _Story:
         self._require(
             "ceiling", f"{len(files)} files took {took_s:.0f} s", holds=len(files) <= CHUNKS_PER_S * took_s + 3
         )
-        self._require("division", f"the stewards made {shares}", holds=all(0.2 <= one <= 0.5 for one in shares))
+        # Each steward has a third of the slices, but the chunks fall into the slices by chance.
+        spread = 4 * (2 / 9 / len(files)) ** 0.5
+        self._require("division", f"the stewards made {shares}", holds=all(abs(one - 1 / 3) < spread for one in shares))
         self._require("all disks", "the replacement took the files", holds=len(daemon.disk.replicas) < len(files) / 4)
         await self._until(lambda: self._progress.step == "done")
         self._require("placement", "the replacement lacks files", holds=len(daemon.disk.replicas) == len(files))

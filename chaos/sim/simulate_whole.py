@@ -133,7 +133,8 @@ class Result(msgspec.Struct, frozen=True):
 
     def tally(self) -> Tally:
         broken = {str(self.seed): self.broken} if self.broken else {}
-        return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken)
+        digests = {str(self.seed): self.digest} if self.digest else {}
+        return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken, digests)
 
     def print(self) -> None:
         """Print on the real standard output."""

@@ -47,6 +47,7 @@ def main() -> None:
     from chaos.sim.simulate_whole import Request, Result
     from chaos.sim.whole.run import run_and_exit
 
+    _remove_abandoned_folders()
     for line in requests:
         request = msgspec.json.decode(line, type=Request)
         with _folder_of(request.seed) as folder:
@@ -56,7 +57,7 @@ def main() -> None:
                 run_and_exit(request, folder)
             posix.close(running)
             code = _wait_for(child, ended)
-        if code:
+        if code:  # also after a kill, because the kernel kills a product that leaks memory
             killed = f"was killed, by another program or after {CPU_S_MAX} s of CPU"
             how = killed if code == -signal.SIGKILL else f"ended with code {code}"
             Result(request.seed, broken=f"crash: the simulator {how}").print()
@@ -80,7 +81,7 @@ def _wait_for(child: int, ended: int) -> int:
 
 
 @contextmanager
-def _folder_of(seed: int) -> Iterator[Path]:
+def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
     """Paths get into messages, files and hashes, so a seed always has the same folder. A second run waits for it."""
     from cluster.disk import is_named
 
@@ -88,9 +89,13 @@ def _folder_of(seed: int) -> Iterator[Path]:
     while True:
         folder.mkdir(mode=0o700, exist_ok=True)
         lock = posix.open(folder, posix.O_DIRECTORY | posix.O_NOFOLLOW)
-        if posix.fstat(lock).st_uid != posix.geteuid():
-            raise PermissionError(f"{folder} belongs to another user")
-        _flock(lock, fcntl.LOCK_EX)
+        try:
+            if posix.fstat(lock).st_uid != posix.geteuid():
+                raise PermissionError(f"{folder} belongs to another user")
+            _flock(lock, fcntl.LOCK_EX | lock_flags)
+        except OSError:
+            posix.close(lock)
+            raise
         if is_named(folder, lock):
             break
         posix.close(lock)
@@ -103,10 +108,18 @@ def _folder_of(seed: int) -> Iterator[Path]:
         posix.close(lock)
 
 
+def _remove_abandoned_folders() -> None:
+    """Free the memory of the seeds of runs that were killed."""
+    for name in posix.listdir("/dev/shm"):  # noqa: S108 - `_folder_of` checks the owner
+        if (seed := name.removeprefix("trilith-seed-")) != name and seed.isdecimal():
+            with suppress(OSError), _folder_of(int(seed), fcntl.LOCK_NB):
+                pass
+
+
 def _limit_process() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent ends a seed early
         _set_handler(number, signal.SIG_IGN)
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)  # PR_SET_PDEATHSIG
+    ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)  # `end_with_parent` would call the simulated system
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     faulthandler.register(signal.SIGXCPU)
     faulthandler.dump_traceback_later(REAL_S_MAX, exit=True)

@@ -1,5 +1,6 @@
 """The whole product under a seed. Each change of the product changes what a seed does, so no test relies on that."""
 
+import json
 import os
 import shlex
 import signal
@@ -107,6 +108,14 @@ def test_a_killed_seed_fails_with_that_cause_and_without_a_rate():
     assert run.returncode == 1
     assert "the simulator was killed" in report
     assert "per second" not in report
+
+
+@pytest.mark.exhaustive
+def test_a_run_reports_its_digest_as_json_and_removes_the_folder_of_a_killed_run():
+    (left := Path(f"/dev/shm/trilith-seed-{3 * (10**9 + os.getpid())}/host-1")).mkdir(parents=True)
+    result = CliRunner().invoke(main, ["whole", "--seed=1003", "--seconds=0", f"--with={ONE_FOLDER}", "--json"])
+    assert f"digest {json.loads(result.stdout)['digests']['1003']}:" in result.stderr
+    assert not left.parent.exists()
 
 
 def only_child(pid):
