@@ -22,18 +22,18 @@ jobs:
       # The tests make namespaces, mounts, loop devices and containers, and need a real file system in /var/tmp.
       options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp --volume /tmp
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the upgrades run earlier releases from the history
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make ${{ matrix.target }} MINUTES=240
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: results-${{ matrix.target }}
           path: .git/test-results

@@ -27,19 +27,19 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - uses: azure/setup-helm@v4
+      - uses: azure/setup-helm@v5
       - run: ENGINE=docker IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}" TAG="$GITHUB_REF_NAME" make release
       - run: .venv/bin/python -m pytest --no-skips tests/deploy/test_release.py
         env:
           TRILITH_TEST_ENGINE: docker
           TRILITH_TEST_RELEASE: dist/release
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.architecture }}
           path: dist/release
@@ -56,8 +56,8 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v4
-      - uses: azure/setup-helm@v4
+      - uses: actions/download-artifact@v8
+      - uses: azure/setup-helm@v5
       - name: Join the files of both architectures
         run: |
           mv amd64 files
@@ -70,7 +70,7 @@ jobs:
           image=ghcr.io/${GITHUB_REPOSITORY,,} version=${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          for variant in '' -minio; do
+          for variant in '' -minio -mc; do
             name=$image:$version$variant
             for architecture in amd64 arm64; do
               docker load --input "files/trilith-$version-image$variant-$architecture.tar"
@@ -80,7 +80,8 @@ jobs:
             docker buildx imagetools create --tag "$name" --tag "$image:latest$variant" "$name"-{amd64,arm64}
           done
           helm push files/*-chart.tgz "oci://$image/charts"
-          echo "Images: \`$image:$version\`, \`$image:$version-minio\`. Chart: \`oci://$image/charts/trilith\`." >notes
+          echo "Images: \`$image:$version\`, \`$image:$version-minio\`, \`$image:$version-mc\`." >notes
+          echo "Chart: \`oci://$image/charts/trilith\`." >>notes
       - run: gh release create "$GITHUB_REF_NAME" files/* --verify-tag --notes-file notes
 
   site:
@@ -92,9 +93,9 @@ jobs:
       id-token: write
     environment: github-pages
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: amd64
       - run: mkdir _site && tar -xf ./*-site.tar.gz --strip-components=1 -C _site
-      - uses: actions/upload-pages-artifact@v3
-      - uses: actions/deploy-pages@v4
+      - uses: actions/upload-pages-artifact@v5
+      - uses: actions/deploy-pages@v5

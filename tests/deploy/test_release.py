@@ -107,6 +107,13 @@ def test_an_image_stores_an_object(engine, release, pattern, user):
     assert container.stop() == 0
 
 
+def test_the_image_for_jobs_starts_mc(engine, release):
+    image = image_in(file := only(release, "*-image-mc-*"))
+    engine("rmi", "--force", image)
+    engine("load", "--input", file)
+    assert "alias" in engine("run", "--rm", image, "--help")
+
+
 def test_the_chart_uses_the_image_of_the_release(release):
     images = re.findall(r'image: "(.*)"', call("helm", "template", only(release, "*-chart.tgz")))
     assert set(images) == {image_in(only(release, "*-image-a*"))}
