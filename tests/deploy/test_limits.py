@@ -115,7 +115,7 @@ def test_a_limit_that_cannot_hold_the_processes_is_refused_at_the_start(engine, 
         engine.run(*limited(160), image, "server", "/data/{1...4}")
 
 
-@pytest.mark.alone  # on a busy machine the metadata misses its deadline, and some uploads get 503
+@pytest.mark.alone  # on a busy machine a burst can take longer than a request waits for its turn
 @pytest.mark.sample("the repaired host", rest="soak")
 @pytest.mark.parametrize("count", [1, 3], ids=["the repaired host", "each host"])
 def test_each_of_three_hosts_takes_bursts_while_a_disk_is_repaired(engine, image, folder, count):

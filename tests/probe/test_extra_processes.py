@@ -142,14 +142,18 @@ def simulated(tmp_path):
         yield site
 
 
-@pytest.mark.guarantee
-def test_no_request_fails_while_an_extra_process_comes_and_goes(real, tmp_path):
-    (certs := tmp_path / "certs").mkdir()
+def start_with_https(real):
+    (certs := real.folder.parent / "certs").mkdir()
     renew(certs, ["127.0.0.1"])
     (certs / CERTIFICATE).rename(certs / "public.crt")
     (certs / KEY).rename(certs / "private.key")
     real.tls = ssl._create_unverified_context()
     real.start("--certs-dir", certs)
+
+
+@pytest.mark.guarantee
+def test_no_request_fails_while_an_extra_process_comes_and_goes(real):
+    start_with_https(real)
     with real.busy():
         real.flag.unlink()
         block_until(lambda: real.lines("extra_process_ended"))
@@ -181,6 +185,13 @@ def test_new_connections_wait_while_all_processes_restart_with_new_settings(real
         trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder)
     assert start_time(pid) is None
     assert real.server.http.s3("HEAD", "/files").headers["x-amz-bucket-region"] == "eu-north-1"
+
+
+def test_new_https_connections_wait_while_the_process_restarts_with_new_settings(real):
+    start_with_https(real)
+    with load_in_threads(real.client("kept", reconnects=True), pause_s=0.05):
+        trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder)
+    assert len(real.lines("ready")) == 2
 
 
 @pytest.mark.simulated

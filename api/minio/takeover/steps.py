@@ -12,7 +12,8 @@ After a finished copy, this runs again only if MinIO may have run since. It then
 the copied state.
 
 `closed_ports` holds the server's ports during a takeover, in a process of its own, so that the copy delays no liveness
-check.
+check. The start that follows the takeover binds the ports itself, so they refuse connections meanwhile, as in
+each start.
 """
 
 import dataclasses

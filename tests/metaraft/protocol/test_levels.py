@@ -11,11 +11,12 @@ import pytest
 from cluster.local.create import FOUNDING_LEVEL
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.backups import BackupRecord
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Resume, Touch
+from metaraft.protocol.commands.steward import CountUnderReplicated, RenewShare, ReportRepair, Resume, Touch
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
@@ -43,6 +44,7 @@ from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.replication import Route
 from metaraft.protocol.targets import Target
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
 from tests.metaraft.structs import drawn, structs_in
@@ -512,3 +514,14 @@ def test_each_later_field_of_a_struct_of_level_1_is_declared_as_added() -> None:
 
 def test_new_clusters_start_at_the_highest_level() -> None:
     assert FOUNDING_LEVEL == LEVEL
+
+
+def test_the_fields_of_level_5_that_its_stored_cluster_lacks_decode_as_dc667c00_wrote_them() -> None:
+    renewal = bytes.fromhex(
+        "86a474797065ab72656e65775f7368617265a6686f6c646572a173ab6c656173655f65706f636801a565706f636802"
+        "aa69735f776f726b696e67c2a7726573745f6d73ce000493e0"
+    )
+    assert msgspec.msgpack.decode(renewal, type=AnyCommand) == RenewShare("s", 1, 2, False, rest_ms=300_000)
+    row = bytes.fromhex("97a162c09a07a168c308099601020304050600a0a000c000c000")
+    record = msgspec.msgpack.decode(row, type=BackupRecord)
+    assert (record.good.progress.mended_files, record.good.progress.damaged_runs, encode_row(record)) == (5, 6, row)
