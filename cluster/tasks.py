@@ -1,6 +1,7 @@
 """Work beside the calling task: in other tasks, or in a thread."""
 
 import contextvars
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
@@ -39,6 +40,24 @@ async def open_calls() -> AsyncIterator[trio.Nursery]:
         if errors.split((TrilithError, trio.Cancelled))[1] is not None:
             raise
         raise first_error(errors.subgroup(trio.Cancelled) or errors) from None
+
+
+@contextmanager
+def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
+    """Call `step` in a thread, after each interval."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(interval_s):
+            step()
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
 
 
 def first_error(error: BaseException) -> BaseException:

@@ -13,10 +13,9 @@
 import os
 import re
 import secrets
-import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -27,6 +26,7 @@ from api.backup.stores import HOLE, Listed, Store
 from api.client.http import status_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.process import start_time
+from cluster.tasks import repeating
 from cluster.text import plural
 
 EXPIRY_S = 1200.0
@@ -39,24 +39,6 @@ _RENEWAL_S, _RETRY_S = 180.0, 30.0
 _FLOCKED = "f10c00000"  # longer than the random digits after it; earlier releases accept only hex digits there
 _NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
 """The name of a lock. Each file of the lock has this name and a number. Earlier releases write no number."""
-
-
-@contextmanager
-def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
-    """Call `step` in a thread, after each interval."""
-    ended = threading.Event()
-
-    def repeat() -> None:
-        while not ended.wait(interval_s):
-            step()
-
-    thread = threading.Thread(target=repeat, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        thread.join()
 
 
 class Lock:

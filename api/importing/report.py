@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from api.client.s3 import S3Client
 from api.importing.listing import list_objects, list_versions
 from cluster.errors import Refused, TrilithError
+from cluster.tasks import repeating
 from cluster.text import counted, human_bytes, human_seconds
 
 NAMES_MAX = 1000
@@ -255,18 +256,11 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
 @contextlib.contextmanager
 def progress(report: Report, total: Total, show: Callable[[str], None], every_s: float) -> Iterator[None]:
     """Pass a line of progress to `show` at regular times while the block runs."""
-    rate, ended = Rate(), threading.Event()
+    rate = Rate()
 
-    def run() -> None:
-        while not ended.wait(every_s):
-            rates = rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)
-            show(line(report, total, rates))
+    def show_line() -> None:
+        show(line(report, total, rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)))
 
     rate.add(time.monotonic(), 0, 0)
-    printer = threading.Thread(target=run, daemon=True)
-    printer.start()
-    try:
+    with repeating(show_line, every_s):
         yield
-    finally:
-        ended.set()
-        printer.join()

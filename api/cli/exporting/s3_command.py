@@ -10,7 +10,7 @@ import click
 
 from api.cli.declarations.commands import read_on_host
 from api.cli.importing.printing import print_list, print_names, printed_progress
-from api.cli.importing.s3_command import source_access
+from api.cli.importing.s3_command import jobs_option, source_access
 from api.cli.options import BUCKET, NamedCluster, plan_option, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, say
 from api.client.endpoint import find
@@ -32,12 +32,7 @@ from cluster.text import counted, human_bytes, plural
 @click.option("--delete", is_flag=True, help="Also remove what this cluster does not have, after a question.")
 @yes_option
 @click.option("--unencrypted", is_flag=True, help="Send encrypted objects in plain text if the target cannot encrypt.")
-@click.option(
-    "--jobs",
-    type=click.IntRange(1, importing.JOBS_MAX),
-    default=importing.JOBS_DEFAULT,
-    help=f"Objects at the same time (default {importing.JOBS_DEFAULT}).",
-)
+@jobs_option
 @uses_object_port
 def s3(
     url: str,

@@ -9,13 +9,14 @@ from pathlib import Path
 import click
 
 from api.cli.importing.printing import end_with, print_plan, printed_progress
+from api.cli.importing.s3_command import jobs_option
 from api.cli.options import plan_option, reaches_cluster
 from api.cli.output import say
 from api.client.endpoint import Access, find
 from api.client.ports import find_operator
 from api.client.progress import shown
 from api.importing.report import Report
-from api.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, Plan, plan_import
+from api.importing.run import Options, Plan, plan_import
 from api.minio.drives.client import source_of
 from api.minio.drives.listed import Listings
 from api.minio.drives.survey import Survey, survey
@@ -40,12 +41,7 @@ _FOLDERS_MAX = 4096
 @click.option("--no-users", is_flag=True, help="Leave out users, groups, policies and keys.")
 @plan_option
 @click.option("--tags", is_flag=True, help="Give earlier copies the tags and locks that they have in MinIO.")
-@click.option(
-    "--jobs",
-    type=click.IntRange(1, JOBS_MAX),
-    default=JOBS_DEFAULT,
-    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
-)
+@jobs_option
 @click.option("--operator-endpoint", help="URL of the operator port, if a proxy gives it another.")
 @reaches_cluster
 def minio(

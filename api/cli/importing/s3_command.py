@@ -19,6 +19,13 @@ from cluster.typed_files import read_text
 
 _KEYS_BYTES_MAX = 32 * 1024
 
+jobs_option = click.option(
+    "--jobs",
+    type=click.IntRange(1, JOBS_MAX),
+    default=JOBS_DEFAULT,
+    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
+)
+
 
 @click.command("s3")
 @click.argument("url")
@@ -31,12 +38,7 @@ _KEYS_BYTES_MAX = 32 * 1024
     is_flag=True,
     help="The source's ETags are no MD5s (minio --no-compat): compare with a second reading instead.",
 )
-@click.option(
-    "--jobs",
-    type=click.IntRange(1, JOBS_MAX),
-    default=JOBS_DEFAULT,
-    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
-)
+@jobs_option
 @click.option(
     "--keys-file",
     help="File with the source's access key in the first line, the secret key in the second, and a session token, if "
