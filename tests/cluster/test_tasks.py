@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cluster.errors import Refused
-from cluster.tasks import in_thread, open_calls, open_tasks
+from cluster.tasks import in_thread, move_on_after_running, open_calls, open_tasks
 
 
 async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_group():
@@ -75,3 +75,13 @@ async def test_a_cancel_hides_the_refusal_of_a_call_but_not_a_defect():
     assert scope.cancelled_caught
     with pytest.RaisesGroup(KeyError), trio.CancelScope() as scope:
         await fail_during_cancel(scope.cancel, KeyError())
+
+
+async def test_a_pause_does_not_use_up_the_time_of_a_last_step_such_as_the_audit_logs(autojump_clock):
+    with move_on_after_running(1) as scope:
+        await trio.sleep(0.1)
+        autojump_clock.jump(60)
+        resumed = trio.current_time()
+        await trio.sleep_forever()
+    assert scope.cancelled_caught
+    assert trio.current_time() - resumed == pytest.approx(0.8)
