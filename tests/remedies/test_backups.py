@@ -9,6 +9,7 @@ from api.backup import locks
 from api.backup.stores import FolderStore
 from api.operator.status import backups
 from api.steward import backups as steward
+from chaos.sim.machine.programs import boot
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
@@ -224,6 +225,26 @@ def test_a_server_that_is_restored_onto_more_drives_survives_the_loss_of_one(dri
     for replica in replicas_below(server.drives[0].folder):
         replica.unlink()
     assert site.http.s3("GET", "/files/k").body == body
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("in_removal", [False, True])
+def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
+    (site := Site()).start()
+    site.put("k")
+    folder, server, require = back_up(site), site.servers[0], locks.Lock.require
+    locks.Lock.require = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
+    server.type("backup", "add", folder, "--full", "--keep=1", "--dir", site.folder)
+    time.sleep(5)
+    server.cut_power()
+    assert len([*folder.glob("*/locks/*")]) == 1
+    locks.Lock.require = require
+    boot(server.host)
+    site.launch(server)
+    wait(lambda: site.status().get("state") in ("ok", "degraded"))
+    site.run("backup", "verify", folder, "--read")
+    site.run("backup", "add", folder, "--full", "--keep=1")
+    assert not [*folder.glob("*/locks/*")]
 
 
 @pytest.mark.simulated
