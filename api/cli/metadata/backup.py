@@ -152,10 +152,12 @@ def verify(
     else:
         found = verify_backup(Path(file), cluster_key_file)
         (print_json if as_json else _print)(found)
+    given = shown(str(cluster_key_file or "the cluster"))
     if lost := [key for key in found.named_keys if key.opens is False]:
-        needed = needed_cluster_keys(lost)
-        given = shown(str(cluster_key_file or "the cluster"))
-        say(f"trilith: NoClusterKey: the encrypted objects need {needed}, and {given} lacks it")
+        say(f"trilith: NoClusterKey: the encrypted objects need {needed_cluster_keys(lost)}, and {given} lacks it")
+        sys.exit(CommandExit.INCOMPLETE)
+    if cluster_key_file and {key.opens for key in found.access_keys} == {False}:
+        say(f"trilith: NoClusterKey: {given} decrypts no access key of this backup, so a restore would lose them all")
         sys.exit(CommandExit.INCOMPLETE)
 
 

@@ -17,8 +17,10 @@ from api.backup.stores import FolderStore
 from api.client.s3 import S3Client
 from cluster.errors import Refused
 from cluster.identity import write_cluster_keys
-from cluster.sealing import ClusterKeys, FormerKey
+from cluster.sealing import ClusterKeys, FormerKey, Sealer
 from metaraft.protocol.commands.backups import BackupSchedule, StartBackup
+from metaraft.protocol.iam.commands import AddUser
+from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.backup.site import blocking, body_of, flip, restored_site, running_site
@@ -62,6 +64,12 @@ async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_pat
             done = await blocking(invoke, *verify, wrong, *cluster, code=8)
             assert ("NoClusterKey" in done.stderr, "verified" in done.stdout) == (True, False)
             assert "verified" in (await blocking(invoke, *verify, site.base / "cluster.key", *cluster)).stdout
+        key = AccessKey("ANNKEY", "ann", Sealer(CLUSTER_KEY).seal("secret", "ANNKEY"))
+        await site.commit(AddUser(User("ann", "ann-id", "", ""), key))
+        await site.command("backup", "add", file := tmp_path / "metadata.snapshot")
+    verify = "backup", "verify", file, "--cluster-key-file"
+    assert "decrypts no access key" in (await blocking(invoke, *verify, wrong, code=8)).stderr
+    await blocking(invoke, *verify, site.base / "cluster.key")
 
 
 async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack(tmp_path):
