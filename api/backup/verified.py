@@ -57,8 +57,8 @@ def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None =
     backup that this release can read."""
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
     with meter() if bar is None else nullcontext(bar) as progress:
-        progress.start(f"verifying {file.name}", size := read_manifest(file).size)
-        manifest, contents = verify(file, progress.add, lambda: progress.start("checking rows", size))
+        progress.start(f"verifying {file.name}", read_manifest(file).size)
+        manifest, contents = verify(file, progress.add, lambda: progress.start("checking rows", file.stat().st_size))
     disks = tuple(
         OldDisk(disk.disk_id.hex(), disk.node, disk.zone, disk.weight, disk.state, host_of_disk(disk))
         for disk in sorted(contents.disks, key=lambda disk: disk.node)
