@@ -124,6 +124,9 @@ class Site:
         """Run `trilith` for this cluster. Raises RuntimeError."""
         line = [*self._confined[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
         variables = os.environ | NO_STATE | {"TRILITH_DIR": str(self.roles.folder)}
+        if "--endpoint" in arguments:
+            access = self.roles.access()
+            variables |= {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False, env=variables)
         if done.returncode:
             output = (done.stdout + done.stderr)[-3000:].decode(errors="replace")

@@ -69,7 +69,7 @@ async def _count(site: Site) -> int:
 
     async def has_ended() -> bool:
         found = (await site.read(GetSpace())).space.repair
-        return found is not None and found != before and found.step == "done" and found.scan is None
+        return found is not None and found.count_ms != (before.count_ms if before else 0)
 
     site.start(STEWARD_NAME)
     await site.until(has_ended)
@@ -95,7 +95,8 @@ async def _scan(site: Site) -> int:
 
 async def _set_rule(site: Site, days: int) -> None:
     site.start(STEWARD_NAME)
-    await site.command("lifecycle", "set", DEFAULT_BUCKET, "--expire-days", str(days), "--yes")
+    options = "--expire-days", str(days), "--yes", "--endpoint", site.roles.access().endpoint
+    await site.command("lifecycle", "set", DEFAULT_BUCKET, *options)
 
 
 async def _expire(site: Site) -> int:
