@@ -67,9 +67,9 @@ async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_pat
         key = AccessKey("ANNKEY", "ann", Sealer(CLUSTER_KEY).seal("secret", "ANNKEY"))
         await site.commit(AddUser(User("ann", "ann-id", "", ""), key))
         await site.command("backup", "add", file := tmp_path / "metadata.snapshot")
-    verify = "backup", "verify", file, "--cluster-key-file"
-    assert "decrypts no access key" in (await blocking(invoke, *verify, wrong, code=8)).stderr
-    await blocking(invoke, *verify, site.base / "cluster.key")
+        verify = "backup", "verify", file, "--cluster-key-file"
+        assert "decrypts no access key" in (await blocking(invoke, *verify, wrong, code=8)).stderr
+        await blocking(invoke, *verify, site.base / "cluster.key")
 
 
 async def test_later_runs_send_new_chunks_and_a_removal_frees_a_mostly_dead_pack(tmp_path):

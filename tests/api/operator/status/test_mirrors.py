@@ -43,13 +43,13 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_me
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
     drives = Drives(monkeypatch)
-    copy, may_copy = keeper.copy_database, trio.Event()
+    copy, may_copy = drives._copy_base, trio.Event()
 
-    async def copy_later(*arguments):
+    async def copy_later(_keeper, *arguments):
         await may_copy.wait()
         return await copy(*arguments)
 
-    monkeypatch.setattr(keeper, "copy_database", copy_later)
+    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_base", copy_later)
     async with watched(members=1) as w:
         await w.shows("degraded", 0, "meta-1 has no mirror of the metadata yet")
         may_copy.set()
