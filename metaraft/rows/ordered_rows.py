@@ -8,7 +8,7 @@ import ctypes
 import mmap
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import batched, islice
+from itertools import batched, islice, takewhile
 
 import lmdb
 
@@ -35,10 +35,15 @@ class OrderedRows:
         self._has_long_values = 16 * pages["overflow_pages"] > pages["leaf_pages"]
 
     def rows(self, start: bytes, part: int = 0, parts: int = 1) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys from `start` on with their stored bytes, unverified. With several `parts` the rows are dealt
-        out in turn, and only one `part` is yielded. Raises lmdb.Error."""
-        cursor, requests, due = self._txn.cursor(), self._requests(start), b""
-        for row in islice(cursor, part, None, parts) if cursor.set_range(start) else ():
+        """The keys from `start` on with their stored bytes, unverified. With several `parts` the rows are dealt
+        out in turn, and only one `part` is returned. Raises lmdb.Error."""
+        cursor = self._txn.cursor()
+        return self.ahead_of(islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, END)
+
+    def ahead_of(self, rows: Iterable[tuple[bytes, bytes]], start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Pass on rows that the caller reads from this range in order, and ask for their leaves in advance."""
+        requests, due = self._requests(start, stop), b""
+        for row in rows:
             while row[0] >= due != END:
                 due = next(requests, END)
             yield row
@@ -49,12 +54,13 @@ class OrderedRows:
             with suppress(Corrupt):
                 self._request(next(self._tree.leaves(root, key))[1] for key in keys)
 
-    def _requests(self, start: bytes) -> Iterator[bytes]:
+    def _requests(self, start: bytes, stop: bytes) -> Iterator[bytes]:
         """Each step asks for a group of leaves, and yields the key at which the next step is due."""
         if (root := self._root) is None:
             return
         with suppress(Corrupt):
-            for group in batched(self._tree.leaves(root, start), _LEAVES, strict=False):
+            leaves = takewhile(lambda leaf: leaf[0] < stop, self._tree.leaves(root, start))
+            for group in batched(leaves, _LEAVES, strict=False):
                 self._request(number for _, number in group)
                 yield group[0][0]
                 if self._has_long_values:

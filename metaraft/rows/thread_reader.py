@@ -8,10 +8,11 @@ import time
 from collections.abc import Callable, Iterator
 from hashlib import sha256
 from math import inf
-from typing import cast
+from typing import cast, override
 
 import lmdb
 
+from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 LISTING_S = 0.5
@@ -34,6 +35,12 @@ class ThreadReader(GapVerifyingReader):
     """`GapVerifyingReader` for a thread."""
 
     copy = staticmethod(_copy)
+
+    @override
+    def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The leaves are requested in advance, because a wait for each would take most of the time."""
+        ordered = OrderedRows(self._gaps.tree, cast("lmdb.Transaction[bytes]", self._txn))
+        return ordered.ahead_of(super().skim(start, stop), start, stop)
 
     def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
         """A page from at most `rows_max` rows, or from as many as the drive returns in time."""

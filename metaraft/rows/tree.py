@@ -259,7 +259,7 @@ class Gaps:
 
     def __init__(self, tree: Tree, root: Root) -> None:
         self._root = root
-        self._tree = tree
+        self.tree = tree
         self._leaf = 0  # whose pointers were verified last
         self._lows, self._highs = [b""], [b""]  # the ranges whose paths are verified
         self._branches: dict[int, _Branch] = {}
@@ -271,7 +271,7 @@ class Gaps:
     def inner_leaf(self, found: memoryview) -> int:
         """Verify the gap before the key that a cursor has `found`, if that gap lies inside one leaf of this tree, and
         return the number of the leaf. Otherwise return 0: the gap then needs `verify`."""
-        tree = self._tree
+        tree = self.tree
         _find_buffer(found, address := ctypes.c_void_p(), _LENGTH)
         at = (address.value or 0) - tree.address
         number = at // tree.page_bytes
@@ -295,7 +295,7 @@ class Gaps:
             at = bisect_right(self._lows, start)
             low, high = self._lows[at - 1], self._highs[at - 1]
             if high <= start:
-                own_low, high = self._tree.verify_path(self._root, self._branches, start)[-1]
+                own_low, high = self.tree.verify_path(self._root, self._branches, start)[-1]
                 if own_low <= self._highs[at - 1]:  # one range for both, so that a long gap is passed in one step
                     self._highs[at - 1] = high
                 else:
@@ -308,19 +308,19 @@ class Gaps:
 
     def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """See `Tree.spaced_keys`."""
-        return self._tree.spaced_keys(self._root, start, stop, count)
+        return self.tree.spaced_keys(self._root, start, stop, count)
 
     def verify_leaf(self, number: int) -> None:
         """Verify all nodes of a leaf that `inner_leaf` has returned."""
-        self._tree.verify_leaf(number, self._root[2])
+        self.tree.verify_leaf(number, self._root[2])
 
     def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
         """Verify the pages that lead to a key, and the pages on both sides of its leaf, or of all these pages."""
-        ranges = self._tree.verify_path(self._root, self._branches, key)[0 if of_branches else -1 :]
+        ranges = self.tree.verify_path(self._root, self._branches, key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
-            self._tree.verify_path(self._root, self._branches, low, bisect_left)
+            self.tree.verify_path(self._root, self._branches, low, bisect_left)
         for high in {high for _, high in ranges} - {END}:
-            self._tree.verify_path(self._root, self._branches, high)
+            self.tree.verify_path(self._root, self._branches, high)
 
 
 def _damaged(number: int, fault: str) -> Corrupt:

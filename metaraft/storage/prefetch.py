@@ -178,6 +178,8 @@ class _Planning(dict[str, int]):
 
     def __init__(self, rows: Reader) -> None:
         self.rows = rows
+        self.trashed: dict[int, Iterator[bytes]] = {}
+        """For each space, the keys of the chunks in the trash that no earlier command of the slice takes."""
 
     def __missing__(self, name: str) -> int:
         row = self.rows.get(name_key(name))
@@ -217,15 +219,15 @@ def _add_holders(_: _Planning, space: int, command: AddHolders) -> list[bytes]:
 
 
 def _dereference(planning: _Planning, space: int, command: Dereference) -> list[bytes]:
-    limit = min(max(command.limit, 1), ROWS_MAX)
-    trash = islice(rows_below(planning.rows, space_key(space, Kind.TRASH)), limit)
-    parts = (part for _, row in trash for part in _trashed_parts(planning.rows, space, decode_trash(row)))
-    keys = (
-        (stripe_key if type(part.scheme) is Coded else chunk_key)(space, scheme_bytes(part.scheme), ref.chunk_id)
-        for part in parts
-        for ref in part.chunks
-    )
-    return [*islice(keys, limit)]
+    keys = planning.trashed.setdefault(space, _trashed_keys(planning.rows, space))
+    return [*islice(keys, min(max(command.limit, 1), ROWS_MAX))]
+
+
+def _trashed_keys(rows: Reader, space: int) -> Iterator[bytes]:
+    for _, row in rows_below(rows, space_key(space, Kind.TRASH)):
+        for part in _trashed_parts(rows, space, decode_trash(row)):
+            key_of = stripe_key if type(part.scheme) is Coded else chunk_key
+            yield from (key_of(space, scheme_bytes(part.scheme), ref.chunk_id) for ref in part.chunks)
 
 
 def _trashed_parts(rows: Reader, space: int, trash: Trash) -> Iterator[Part]:

@@ -15,6 +15,7 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import CopyProgress
 from metaraft.rows import ordered_rows
 from metaraft.rows.lmdb import DATA_FILE
+from metaraft.rows.thread_reader import ThreadReader
 from metaraft.snapshot import batches, copier
 from metaraft.snapshot.copier import Copier
 from metaraft.snapshot.snapshot_file import verify_snapshot
@@ -209,6 +210,20 @@ async def test_all_pages_are_requested_before_their_rows_are_read(tmp_path, monk
         for key, _ in ordered_rows.OrderedRows(tree, txn).rows(b""):
             assert {number for low, number in leaves if low <= key} <= requested
         assert len(requested) == txn.stat()["leaf_pages"] + txn.stat()["overflow_pages"]
+
+
+async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alone(tmp_path, monkeypatch):
+    source, requested = Source(tmp_path, monkeypatch), set()
+    monkeypatch.setattr(ordered_rows, "_LEAVES", 4)
+    monkeypatch.setattr(ordered_rows.OrderedRows, "_request", lambda _, pages: requested.update(pages))
+    with source.store.spooled() as (tree, _):
+        txn, gaps = tree.begin()
+        with txn:
+            leaves = list(tree.leaves(tree.root(txn.id()), b""))
+            (start, _), *_, (stop, _) = some = leaves[2:-2]
+            rows = ThreadReader(txn, gaps)
+            assert list(rows.skim(start, stop)) == list(rows.scan(start, stop))
+    assert requested & {number for _, number in leaves} == {number for _, number in some[:-1]}
 
 
 async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path, autojump_clock):

@@ -73,6 +73,8 @@ def test_the_rows_of_each_frequent_command_are_known_without_a_rehearsal():
     part = {"number": 1, "etag": "", "part": whole.body.parts[0], "chunks": whole.chunks}
     do_prefetched(metadata, PutPart(bucket="b", bucket_id=1, key="u", upload_id=upload_id, **part))
     assert not isinstance(metadata.do(AbortUpload("b", "u", upload_id)), Failed)
+    at_once = prefetch._jobs_of(metadata.rows, [batch_of(Dereference(9))])
+    assert prefetch._jobs_of(metadata.rows, [batch_of(Dereference(4)), batch_of(Dereference(5))]) == at_once
     assert do_prefetched(metadata, Dereference(100), {Kind.CHUNK}).references == 9
     metadata.do(put("later"))
     marked = do_prefetched(metadata, MarkGarbage(metadata.machine.revision(), 100))
