@@ -1,10 +1,11 @@
 """Compares the reference counts and usage counters of the metadata with the rows that they count."""
 
+import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import lmdb
@@ -22,6 +23,7 @@ from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot, roomy_folder
 
 _ROWS_PER_STEP = 10_000
+_END_S = 10.0
 
 
 class _CountingReader(LmdbReader):
@@ -43,10 +45,24 @@ def compare_counters(config: Config) -> WrongCounters | None:
     print the error and return None."""
     # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
     line = [sys.executable, "-P", "-m", __name__, config.base]
-    done = subprocess.run(line, stdout=subprocess.PIPE, check=False)  # noqa: S603 - ourselves
-    if done.returncode < 0:
-        say(f"trilith: the process that read the metadata was ended by signal {-done.returncode}")
-    return None if done.returncode else msgspec.json.decode(done.stdout, type=WrongCounters)
+    with subprocess.Popen(line, stdout=subprocess.PIPE) as child:  # noqa: S603 - ourselves
+        try:
+            output, _ = child.communicate()
+        finally:
+            _interrupt(child)
+    if child.returncode < 0:
+        say(f"trilith: the process that read the metadata was ended by signal {-child.returncode}")
+    return None if child.returncode else msgspec.json.decode(output, type=WrongCounters)
+
+
+def _interrupt(child: subprocess.Popen[bytes]) -> None:
+    """End a child that still runs. It gets time to remove its snapshot, which is as large as the database."""
+    try:
+        with suppress(subprocess.TimeoutExpired):
+            child.send_signal(signal.SIGINT)
+            child.wait(_END_S)
+    finally:
+        child.kill()
 
 
 @reporting_errors()
@@ -60,8 +76,11 @@ def main(folder: str) -> None:
         file = roomy / "check.snapshot"
         # All checks use one file name, one after the other. So the next check replaces what a killed one has left.
         with (config.path(config.run) / "check.lock").open("a") as lock, check_meter(say, in_bytes=True) as progress:
-            progress.start("waiting for another check", None)
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                say("waiting for another check, which is copying the metadata")
+                fcntl.flock(lock, fcntl.LOCK_EX)
             save_snapshot(config, file, progress, replace=True)
             txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed

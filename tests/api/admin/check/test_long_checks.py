@@ -137,4 +137,7 @@ def test_without_a_terminal_the_progress_is_a_line_from_time_to_time(monkeypatch
         monkeypatch.setattr(check_meter, "LINES_S", 0.0)
         progress.add(1000)
         progress.add(4000)
-    assert lines == ["chunks: 2,000 of about 5,000", "chunks: 6,000"]
+    with check_meter.check_meter(lines.append, in_bytes=True) as progress:
+        progress.start("from meta-1", 4096)
+        progress.add(2048)
+    assert lines == ["chunks: 2,000 of about 5,000", "chunks: 6,000", "from meta-1: 2.0 KiB of about 4.0 KiB"]
