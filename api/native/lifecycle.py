@@ -85,7 +85,8 @@ class LifecycleHandlers:
         if found is None:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
         configuration, revision, scan = found
-        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped, scan.moved)
+        examined = max(scan.rows, scan.expired + scan.moved)  # a step counts its rows only with its last command
+        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, examined, scan.expired, scan.skipped, scan.moved)
         return json_response(200, BucketLifecycle(configuration, revision, last))
 
     @described("put_lifecycle", body=Configuration, headers=("If-Match",))

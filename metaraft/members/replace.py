@@ -13,7 +13,7 @@
 """
 
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import trio
@@ -22,7 +22,7 @@ from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_start, wait_until_stored
-from cluster.text import plural
+from cluster.text import human_seconds, plural
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
 from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
 from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
@@ -186,7 +186,7 @@ class Replacement:
         report_at, deadline = 0.0, trio.current_time() + START_S
         while True:
             asked_at = trio.current_time()
-            leader = await self._operator.leader(COPYING_LEADER_S)
+            leader = await self._patient_leader()
             deadline += trio.current_time() - asked_at  # the successor was not asked meanwhile
             assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
             if assigned is None or assigned.incarnation != self._plan.successor:
@@ -211,6 +211,13 @@ class Replacement:
                 if reported != (reported := await self._progress(lacks)):
                     self._report(reported)
             await trio.sleep(PAUSE_S)
+
+    async def _patient_leader(self) -> MembersResponse:
+        """The leader's response. An outage of the cluster is reported, and does not end the replacement at once."""
+        with suppress(Unavailable):
+            return await self._operator.leader()
+        self._report(f"the members have no leader; waiting up to {human_seconds(COPYING_LEADER_S)} for one")
+        return await self._operator.leader(COPYING_LEADER_S)
 
     async def _progress(self, lacks: int) -> str:
         found = await self._operator.client.status()

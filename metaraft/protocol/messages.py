@@ -375,7 +375,8 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     def describe(self, member: str) -> str:
         """The state as a sentence."""
         verb = {"copy": "making", "check": "verifying", "send": "sending"}[self.step]
-        return f"{member} is {verb} a copy of the metadata for {self.purpose}, and is at {self.percent} %"
+        purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose  # their requests are alike
+        return f"{member} is {verb} a copy of the metadata for {purpose}, and is at {self.percent} %"
 
 
 class LogEnd(msgspec.Struct, frozen=True, array_like=True):

@@ -21,6 +21,7 @@ from chunkd.store.compaction import Compaction
 from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
+from metaraft.members.replace import Replacement
 from tests.driver import OPEN, Site, wait
 from tests.remedies.cases import mends
 from tests.replicas import replicas_below
@@ -482,4 +483,15 @@ def test_no_repair_is_advised_while_the_steward_makes_it():
         time.sleep(0.05)
     checking.finish(8)
     assert commands == {""}
+    site.wait_ok()
+
+
+@pytest.mark.simulated
+def test_a_server_finds_no_fault_with_a_replacement_that_its_owner_runs():
+    (site := Site()).start(drives=4)
+    site.wait_ok()
+    prepare = Replacement._prepare
+    Replacement._prepare = lambda *given: time.sleep(20) or prepare(*given)  # the server notices the lost folder
+    site.run("member", "replace", "meta-3", "--yes")
+    assert "could not fill" not in site.run("status", code=None)
     site.wait_ok()

@@ -124,7 +124,9 @@ def _refuse_outage(config: Config, name: str) -> None:
         return why is None
 
     if not wait_until(is_harmless, _SETTLE_S):
-        raise Refused("WouldStopWrites", f"{why}; start the others first, or add --force")
+        is_alone = any([node.name for node in nodes] == [name] for nodes in (config.member, config.chunkd))
+        advice = "add --force to accept that" if is_alone else "start the others first, or add --force"
+        raise Refused("WouldStopWrites", f"{why}; {advice}")
 
 
 def _status(config: Config) -> StatusFacts:

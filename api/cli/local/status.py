@@ -219,7 +219,8 @@ def _backups(facts: StatusFacts) -> Iterator[str]:
         none = "none since the restore" if facts.paused else "none yet"
         last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
         every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
-        running = "" if one.progress is None else f"; running, {min(99, int(100 * one.progress))} % done"
+        done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""  # of the content alone
+        running = "" if one.progress is None else f"; running{done}"
         if one.age_s is not None or every or running:
             yield f"backup: {last}, in {shown(one.destination)}{every}{running}"
     if not any(one.full or one.every_s or one.progress is not None for one in facts.backups):
@@ -249,7 +250,7 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
 
 
 def _growth(growth: GrowthFacts) -> Iterator[str]:
-    rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none"
+    rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none on the disks"
     full = f"; full in about {human_seconds(growth.full_in_s)}" if growth.full_in_s else ""
     yield f"growth: {rate} in the last {human_seconds(growth.measured_s)}{full}"
     yield from (f"  {shown(name)}: {human_bytes(size)} of objects a day" for name, size in growth.buckets.items())
@@ -303,7 +304,7 @@ def _backlog(backlog: BacklogFacts) -> str:
     size = f" ({human_bytes(backlog.left_bytes)})" if backlog.left_bytes else ""
     parts = [f"{plural(backlog.left, backlog.unit)}{size} left"]
     if per_s := backlog.per_s:
-        parts.append(f"{per_s:.0f} a second" if per_s >= 1 else f"one in {human_seconds(1 / per_s)}")
+        parts.append(f"{per_s:.0f} a second" if per_s >= 1 else f"one every {human_seconds(1 / per_s)}")
     if backlog.seconds_left:
         parts.append(f"about {human_seconds(backlog.seconds_left)}")
     if backlog.oldest_s:

@@ -340,8 +340,9 @@ class FolderMonitor:
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
             self._due[name] = trio.current_time() + RETRY.after(self._failures[name])
-            text = f"the server could not fill {path} anew yet ({name}: {error})"
-            self._unreplaced[name] = FolderFinding("degraded", text, folder=str(path))
+            if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):  # the owner's command
+                text = f"the server could not fill {path} anew yet ({name}: {error})"
+                self._unreplaced[name] = FolderFinding("degraded", text, folder=str(path))
         else:
             self._examined[name] = child.process
             del self._failures[name]

@@ -47,8 +47,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     for record in found.records:
         host = host_with_backup(survey, record.good)
         if (run := record.running) is not None:
-            sent = human_bytes(run.progress.sent_bytes)
-            report.add("fact", f"a backup to {record.destination} runs on {run.host}: {sent} sent")
+            sent = f": {human_bytes(run.progress.sent_bytes)} sent" if run.progress.sent_bytes else ""
+            report.add("fact", f"a backup to {record.destination} runs on {run.host}{sent}")
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
             _report_good(record.destination, record.good, None if space.paused else record.schedule, host, report)
         if not space.paused:

@@ -191,10 +191,13 @@ async def test_a_replacement_outlasts_a_time_without_a_leader() -> None:
             await cluster.members.start(1)
 
         def tell(text: str) -> None:
+            told.append(text)
             if "start meta-3 now" in text:
                 cluster.nursery.start_soon(start_while_a_voter_is_away)
 
+        told = []
         await cluster.replace(tell)
+        assert "the members have no leader; waiting up to 5 minutes for one" in told
         assert (await cluster.assignments())[3].voter
 
 

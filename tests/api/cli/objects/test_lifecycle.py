@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from api.cli.objects.lifecycle import parse_file
 from api.operations import lifecycles
@@ -159,3 +160,15 @@ async def test_a_date_that_has_passed_gets_a_warning_in_a_file_too(tmp_path):
     async with commands() as (trilith, _):
         [warning] = (await trilith("lifecycle", "set", "default", str(tmp_path / "rules"))).stderr.splitlines()
     assert warning.startswith("warning: the date of the rule past has passed")
+
+
+async def test_a_scan_has_examined_at_least_what_it_has_expired(monkeypatch):
+    async def within_a_step(*given):
+        configuration, revision, last = await get(*given)
+        return configuration, revision, replace(last, rows=0, expired=400)
+
+    get = lifecycles.Lifecycles.get
+    async with running_cluster() as cluster:
+        await cluster.call("PUT", "/buckets/default/lifecycle", JSON.encode())
+        monkeypatch.setattr(lifecycles.Lifecycles, "get", within_a_step)
+        assert (await cluster.get("/buckets/default/lifecycle")).json["scan"]["examined"] == 400

@@ -31,4 +31,4 @@ async def test_a_running_copy_is_shown_with_its_progress(monkeypatch):
     monkeypatch.setattr("tests.metaraft.memory_member.MemberStatus", partial(MemberStatus, copies=copies))
     async with watched() as cluster:
         found = [one["text"] for one in (await cluster.facts())["findings"] if one["severity"] == "fact"]
-        assert "meta-1 is making a copy of the metadata for a backup, and is at 43 %" in found
+        assert "meta-1 is making a copy of the metadata for a backup or a check, and is at 43 %" in found
