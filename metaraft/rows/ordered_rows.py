@@ -9,6 +9,7 @@ import mmap
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import batched, islice, takewhile
+from typing import Any
 
 import lmdb
 
@@ -25,7 +26,7 @@ _RUN_PAGES_MAX = 32  # the kernel may ignore the rest of a longer request
 class OrderedRows:
     """The rows of a transaction that has just begun. Damage in the tree only ends the requests for pages."""
 
-    def __init__(self, tree: Tree, txn: "lmdb.Transaction[bytes]") -> None:
+    def __init__(self, tree: Tree, txn: "lmdb.Transaction[Any]") -> None:
         self._tree = tree
         self._txn = txn
         self._root: Root | None = None
@@ -53,6 +54,10 @@ class OrderedRows:
         if (root := self._root) is not None:
             with suppress(Corrupt):
                 self._request(next(self._tree.leaves(root, key))[1] for key in keys)
+
+    def request_from(self, start: bytes) -> None:
+        """Ask for the next leaves from a key on, which a later transaction will read."""
+        list(islice(self._requests(start, END), 2))
 
     def _requests(self, start: bytes, stop: bytes) -> Iterator[bytes]:
         """Each step asks for a group of leaves, and yields the key at which the next step is due."""

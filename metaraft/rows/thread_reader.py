@@ -39,8 +39,7 @@ class ThreadReader(GapVerifyingReader):
     @override
     def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """The leaves are requested in advance, because a wait for each would take most of the time."""
-        ordered = OrderedRows(self._gaps.tree, cast("lmdb.Transaction[bytes]", self._txn))
-        return ordered.ahead_of(super().skim(start, stop), start, stop)
+        return OrderedRows(self._gaps.tree, self._txn).ahead_of(super().skim(start, stop), start, stop)
 
     def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
         """A page from at most `rows_max` rows, or from as many as the drive returns in time."""

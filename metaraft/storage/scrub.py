@@ -1,7 +1,7 @@
 """The scrub: reads all rows again in the background, in small pieces, and verifies each row and the set hash of all.
 
 * A piece is one short read transaction, so a scrub that takes hours pins no page of the database and blocks no writer.
-  Between pieces it sleeps `REST` times as long as the piece took.
+  Between pieces it sleeps `REST` times as long as the piece took, without its waits for commits.
 * The sum stays exact while writes go on. Each commit reports the rows that it changed and by how much the set hash; a
   change below the place that the scrub has reached is added to its sum, and so is one up to the end of the piece that
   was being read. So at the end the sum is the set hash of the rows as they are then, whenever each was read.
@@ -15,8 +15,8 @@
 
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import lmdb
@@ -26,8 +26,10 @@ import trio
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.idle import wait_awake
+from metaraft.rows import cold_pages
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
 from metaraft.rows.lmdb import DATA_FILE, checked_rows, errors
+from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.schema import Kind
 from metaraft.rows.thread_reader import copying
 from metaraft.rows.tree import END, Tree
@@ -114,6 +116,8 @@ class Scrub:
         self._took_s = 0.0
         self._has_file = False
         self.rounds = 0
+        self.waited_s = 0.0
+        """How long the latest piece has waited for commits. That costs no client anything, so it earns no rest."""
         self.is_continued = False
         """Whether an earlier process has begun the latest scrub."""
         valid = [one for one in (applied.bookmark, self._read_file()) if one and self._is_valid(one)]
@@ -154,18 +158,21 @@ class Scrub:
 
     def piece(self, seconds: float) -> bool:
         """Read on for so long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
-        until = time.perf_counter() + seconds
+        self.waited_s = 0.0
         with self._reading, errors(self._path):
             self._inode = self._read_inode()  # compaction replaces the file
-            with self._lock:
+            with self._between_commits():
                 if not self._tally.place:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
                 txn, gaps = self._tree.begin()
                 self._tally.begin_piece()
             with txn, self._read_ahead:
-                place, rows, total = _read(copying(txn), self._tally.place, until)
+                faults = cold_pages.major_faults()
+                place, rows, total = _read(copying(txn), self._tally.place, time.perf_counter() + seconds)
                 gaps.verify(self._tally.place, place or END)
-        with self._lock:
+                if place is not None and cold_pages.major_faults() > faults:  # the drive reads during the rest
+                    OrderedRows(self._tree, txn).request_from(place)
+        with self._between_commits():
             self._tally.end_piece(place or b"\xff", rows, total)
             if place is None:
                 self._end()
@@ -179,6 +186,13 @@ class Scrub:
                 self._has_file = False
                 (self._path / BOOKMARK_FILE).unlink()
         return place is None
+
+    @contextmanager
+    def _between_commits(self) -> Iterator[None]:
+        began = time.monotonic()
+        with self._lock:
+            self.waited_s += time.monotonic() - began
+            yield
 
     def _end(self) -> None:
         tally, took_s = self._tally, self._running_s()
@@ -245,7 +259,7 @@ async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) 
             step = trio.current_time()
             with failing_disk():
                 whole = await trio.to_thread.run_sync(scrub.piece, PIECE_S, limiter=thread)
-            await trio.sleep(REST * (trio.current_time() - step))
+            await trio.sleep(REST * max(0.0, trio.current_time() - step - scrub.waited_s))
         done()
         if not scrub.is_continued:
             await trio.sleep_until(began + every_s)

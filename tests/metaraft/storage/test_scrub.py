@@ -4,6 +4,7 @@ import itertools
 import math
 import shutil
 import threading
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -14,12 +15,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
+from metaraft.rows import cold_pages
 from metaraft.rows.checksums import seal
 from metaraft.rows.lmdb import LmdbRows
+from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.schema import APPLIED_KEY, Kind
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.inspect import read_applied
-from metaraft.storage.scrub import BOOKMARK_FILE, Tally, scrub_forever
+from metaraft.storage.scrub import BOOKMARK_FILE, REST, Tally, scrub_forever
 from tests.metaraft.corruption import alter_row, writing
 from tests.metaraft.databases import new_store, open_store, run
 
@@ -201,3 +204,27 @@ def test_a_bookmark_holds_only_for_its_file_and_rows_and_for_some_days(tmp_path,
     store = open_store(directory)
     assert (store.scrub.rows, store.scrub.is_continued) == (0, False)
     store.close()
+
+
+@pytest.mark.parametrize("is_cold", [False, True])
+def test_the_next_leaves_are_requested_only_after_a_page_fault(tmp_path, monkeypatch, is_cold):
+    requested = []
+    monkeypatch.setattr(OrderedRows, "_request", lambda _, pages: requested.extend(pages))
+    with closing(new_store(tmp_path / "s")) as store:
+        store.apply(list(itertools.islice(run(3), 60)))
+        monkeypatch.setattr(cold_pages, "major_faults", itertools.count(step=is_cold).__next__)
+        assert not store.scrub.piece(0.0)
+    assert bool(requested) == is_cold
+
+
+async def test_only_the_reading_of_a_piece_earns_a_rest(autojump_clock):
+    class Waiting:
+        waited_s, is_continued = 0.9, False
+
+        def piece(self, _seconds):
+            trio.from_thread.run_sync(autojump_clock.jump, 1.0)
+            return True
+
+    with trio.CancelScope() as scope:
+        await scrub_forever(Waiting(), math.inf, scope.cancel)
+    assert trio.current_time() == pytest.approx(1 + REST * 0.1)
