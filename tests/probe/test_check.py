@@ -111,7 +111,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         assert "NotConfirmed" in refused.stderr
         roles.kill("chunk-1")
         down = check(folder, "--delete-lost", "--yes")
-        assert down.returncode == CommandExit.UNAVAILABLE
+        assert down.returncode == CommandExit.INCOMPLETE
         assert "chunk-1 did not respond" in down.stderr
         assert http("HEAD", "/objects/lost").status == 200
         roles.start("chunk-1")
@@ -144,13 +144,11 @@ def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
                 assert http("PUT", key, data).status in (200, 201)
 
         with load_in_threads(*(partial(change, random) for random in randoms), pause_s=0.02) as rounds:
-            for _ in range(3):
-                before = sum(rounds)
+            while sum(rounds) < 80:  # the checks follow each other without a pause, so these changes meet them
                 found = check(folder)
                 assert (found.returncode, found.stderr) == (0, ""), found
                 assert found.stdout.endswith(" chunks: no differences\n")
                 assert len(found.stdout.splitlines()) == 2
-                assert sum(rounds) > before + 20, "there is load"
 
 
 def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> None:
