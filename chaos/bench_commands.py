@@ -674,7 +674,7 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
 def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]) -> None:
     """Build large clusters in FOLDER, and measure their upkeep (default: all STEPS) beside 5 PUTs a second.
 
-    Each object has one chunk, and needs 4.5 kB on the drive. Each of the three members may use a quarter of its
+    Each object has one chunk, and needs about 4.5 kB on the drive. Each of the three members may use a quarter of its
     database's size as memory, which needs root. The same command continues an interrupted run. The clusters stay in
     FOLDER.
     """
@@ -692,11 +692,13 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     for one in found:
         sizes = f"a database of {human_bytes(one.database_bytes)}, and {human_bytes(one.memory_bytes)} of memory"
         click.echo(f"\n{one.objects:,} objects, {sizes} for each member:\n")
-        _print_head("step", "seconds", "µs for an object", "CPU µs", "PUTs", "failed", "growth for a PUT")
+        _print_head("step", "seconds", "µs for an object", "CPU µs", "PUTs", "failed", "growth", "written")
         for name, cost in one.costs.items():
             times = (f"{1e6 * seconds / cost.objects:,.1f}" for seconds in (cost.seconds, cost.cpu_s))
-            growth = human_bytes(cost.grown_bytes // max(1, cost.puts))
-            _print_row(name, f"{cost.seconds:,.0f}", *times, f"{cost.puts:,}", cost.failed_puts, growth)
+            puts = cost.puts + (cost.objects if name == "write" else 0)
+            sizes_for_put = (human_bytes(size // max(1, puts)) for size in (cost.grown_bytes, cost.written_bytes))
+            _print_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
+    click.echo("\nThe growth of the database and the bytes that a member has written are for one PUT.")
 
 
 def _save(report: object, file: Path | None) -> None:

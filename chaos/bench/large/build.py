@@ -156,6 +156,8 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
         scheme, chunk = scheme_bytes(bucket.scheme), encode_row(Chunk(OBJECT_BYTES, 1, None, tuple(counters.disks)))
         for number in chunks:
             rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)
+        assert isinstance(first.body, Parts)
+        rows.put(chunk_key(bucket.space, scheme, first.body.parts[0].chunks[0].chunk_id), chunk)  # may lack a late disk
         counters.add_usage(bucket, first.owner, OBJECT_BYTES * len(versions), len(versions))
         counters.flush()
 

@@ -21,7 +21,8 @@ _RESULTS = "results.json"
 
 class Cost(msgspec.Struct):
     """What a step has cost. The CPU time is that of all processes, and includes the writes of the clients.
-    `grown_bytes` is the growth of the file of the members that were not replaced."""
+    `grown_bytes` is the growth of the file of the members that were not replaced. `written_bytes` is the least that a
+    member has written to the drive."""
 
     objects: int
     seconds: float
@@ -29,6 +30,7 @@ class Cost(msgspec.Struct):
     puts: int
     failed_puts: int
     grown_bytes: int
+    written_bytes: int = 0
 
 
 class Results(msgspec.Struct):
@@ -66,14 +68,15 @@ async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[
 async def _measure(site: Site, name: str) -> Cost:
     files, writes = database_files(site.roles.config), Writes()
     before = {(found := file.stat()).st_ino: found.st_size for file in files}
-    began, cpu_s = trio.current_time(), site.cpu_s()
+    began, cpu_s, written = trio.current_time(), site.cpu_s(), site.written_bytes()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(site.write, writes)
         objects = await STEPS[name](site)
         nursery.cancel_scope.cancel()
     seconds, cpu_s = trio.current_time() - began, site.cpu_s() - cpu_s
     grown = max(found.st_size - before.get(found.st_ino, found.st_size) for found in map(Path.stat, files))
-    return Cost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown)
+    least = min(count - written[pid] for pid, count in site.written_bytes().items() if pid in written)
+    return Cost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown, least)
 
 
 def _save(folder: Path, results: Results) -> None:

@@ -138,6 +138,12 @@ class Site:
         times = os.times()
         return Servers(running).cpu_s() + times.children_user + times.children_system
 
+    def written_bytes(self) -> dict[int, int]:
+        """What the process of each member has written to the drive so far, by its pid."""
+        pids = [self.roles.processes[member.name].pid for member in self.roles.config.member]
+        counters = {pid: Path(f"/proc/{pid}/io").read_text().split() for pid in pids}
+        return {pid: int(words[words.index("write_bytes:") + 1]) for pid, words in counters.items()}
+
     async def members(self) -> list[MemberStatus]:
         return await self.operator.client.status()
 
@@ -149,12 +155,12 @@ class Site:
         usage = (await self.read(GetUsage(DEFAULT_BUCKET))).usage
         return usage.objects - (usage.bytes - OBJECT_BYTES * usage.objects)
 
-    async def write(self, writes: Writes) -> None:
-        """PUT new objects between the built ones at `PUTS_PER_S`, until cancelled."""
+    async def write(self, writes: Writes, clients: int = _WRITERS, per_s: float = PUTS_PER_S) -> None:
+        """PUT new objects between the built ones, until cancelled."""
 
         async def put_repeatedly(connection: Connection) -> None:
             while True:
-                due = trio.current_time() + _WRITERS / PUTS_PER_S
+                due = trio.current_time() + clients / per_s
                 path, status = target.path(os.urandom(31).hex()), 0
                 with suppress(ConnectionFailed):
                     status = (await connection.request("PUT", path, body=os.urandom(OBJECT_BYTES + 1))).status
@@ -164,7 +170,7 @@ class Site:
 
         with closing(Target(self.roles.access(), s3=True)) as target:
             async with trio.open_nursery() as nursery:
-                for _ in range(_WRITERS):
+                for _ in range(clients):
                     nursery.start_soon(put_repeatedly, target.connection())
 
     async def verify(self) -> None:

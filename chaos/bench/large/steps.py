@@ -3,11 +3,13 @@ number of objects that it has worked on. A step that was interrupted can be run 
 
 import shutil
 from collections.abc import Awaitable, Callable
+from math import inf
 
+import trio
 from msgspec.structs import replace
 
 from chaos.bench.large.build import OLD_DAYS
-from chaos.bench.large.site import Site
+from chaos.bench.large.site import Site, Writes
 from cluster.config import MirrorConfig
 from cluster.local.create import STEWARD_NAME
 from metaraft.members.operator import member_of
@@ -18,6 +20,17 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 
 _BACKUP, _RESTORED = "metadata.snapshot", "restored"
+_WRITE_CLIENTS, _WRITE_S = 32, 20.0
+
+
+async def _write(site: Site) -> int:
+    """Many clients store new objects as fast as they can."""
+    writes = Writes()
+    with trio.move_on_after(_WRITE_S):
+        await site.write(writes, _WRITE_CLIENTS, inf)
+    if writes.failed:
+        raise RuntimeError(f"{writes.failed} PUTs have failed")
+    return writes.stored
 
 
 async def _replace_member(site: Site) -> int:
@@ -113,6 +126,7 @@ async def _expire(site: Site) -> int:
 
 
 STEPS: dict[str, Callable[[Site], Awaitable[int]]] = {
+    "write": _write,
     "replace": _replace_member,
     "backup": _save_backup,
     "restore": _restore_backup,

@@ -19,4 +19,5 @@ async def test_each_step_ends_on_a_built_cluster_and_is_measured_once():
         whole = await run(folder / "c", 2000, STEPS, print)
     assert whole.costs.keys() == STEPS.keys()
     assert whole.costs["backup"] == first.costs["backup"]
-    assert all(cost.objects == 2000 and cost.cpu_s > 0 for cost in whole.costs.values())
+    assert all(cost.cpu_s > 0 and cost.objects == 2000 for name, cost in whole.costs.items() if name != "write")
+    assert whole.costs["write"].written_bytes > whole.costs["write"].objects > 0
