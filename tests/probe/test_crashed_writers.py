@@ -17,6 +17,7 @@ from chaos.sim.machine.scheduler import WORLD
 from chaos.sim.whole.transcript import name_of
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
+from tests.api.chunk_daemons import replace_put
 from tests.driver import Site, hang, wait
 from tests.polling import block_until, until
 from tests.replicas import replicas_below
@@ -124,7 +125,8 @@ def test_a_writer_records_its_late_replicas_before_it_stops():
         await trio.sleep(0.3 * (self.name == "chunk-3"))
         return await send(self, *given, **named)
 
-    ChunkClient.put, LateAcks._report = slow_third, hang
+    replace_put(pytest.MonkeyPatch(), ChunkClient, slow_third)
+    LateAcks._report = hang
     site = Site()
     site.start(drives=3)
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
@@ -137,7 +139,11 @@ def test_a_writer_records_its_late_replicas_before_it_stops():
 
 def test_the_status_knows_a_report_that_no_daemon_has_taken():
     send = ChunkClient.put
-    ChunkClient.put = lambda self, *given, **named: (refuse if self.name == "chunk-3" else send)(self, *given, **named)
+
+    def refuse_third(self, *given, **named):
+        return (refuse if self.name == "chunk-3" else send)(self, *given, **named)
+
+    replace_put(pytest.MonkeyPatch(), ChunkClient, refuse_third)
     ChunkClient.note_short = refuse
     site = Site()
     site.start(drives=3)

@@ -92,13 +92,13 @@ class Clients(ExitStack):
             block_until(lambda: moved() > before)
             yield rounds
 
-    def connection_to_extra(self):
+    def connection_to_extra(self, *, is_extra=True):
         def attempt():
             (connection := self.connect()).request("HEAD", "/buckets/files/objects/new", headers=BEARER)
             with connection.getresponse() as response:
                 wanted = response.headers["x-request-id"]
             (line,) = block_until(lambda: [one for one in self.lines("request") if one["request_id"] == wanted])
-            return "extra" in line and connection.sock and connection
+            return ("extra" in line) == is_extra and connection.sock and connection
 
         return block_until(attempt)
 
@@ -203,11 +203,11 @@ def test_status_metrics_and_audit_log_include_the_extra_processes(simulated):
         assert (status["state"], status["api"]["extra_processes"], site.metric("api_extra_processes")) == ("ok", 1, 1)
         assert [one["name"] for one in status["services"]] == ["api-1", "steward-1"]
         sent = []
-        for _ in range(20):
-            text = site.server.http("GET", "/minio/v2/metrics/node", key=False).body.decode()
+        for connection in 10 * [site.connection_to_extra(), site.connection_to_extra(is_extra=False)]:
+            connection.request("GET", "/minio/v2/metrics/node")
+            text = connection.getresponse().read().decode()
             sent += map(float, re.findall(r"^minio_s3_traffic_sent_bytes.* (\S+)$", text, re.MULTILINE))
         assert (sent, len(sent)) == (sorted(sent), 20)
-        block_until(lambda: {"extra" in one for one in site.lines("request") if "/v2/" in one["path"]} == {True, False})
     site.flag.unlink()
     time.sleep(60)
     assert site.metric("api_extra_processes") == 1  # its idle connections have their usual time

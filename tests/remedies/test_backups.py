@@ -14,6 +14,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.backup.site import flip
+from tests.api.chunk_daemons import replace_put
 from tests.driver import Site, wait
 from tests.remedies.cases import mends
 from tests.replicas import replicas_below
@@ -189,10 +190,10 @@ def test_a_server_is_started_on_an_unfinished_restore(site):
     async def refuse(*_given, **_named):
         raise Unavailable("DiskFailed", "it has failed")
 
-    (body, _, restore), put = lose_server(site, 4), ChunkClient.put
-    ChunkClient.put = refuse
-    assert f"--server {restore[4]} " in site.run(*restore, code=5)
-    ChunkClient.put = put
+    body, _, restore = lose_server(site, 4)
+    with pytest.MonkeyPatch.context() as patch:
+        replace_put(patch, ChunkClient, refuse)
+        assert f"--server {restore[4]} " in site.run(*restore, code=5)
     site.launch(site.servers[0])
     site.follow()
     check_server(site, body, 4)

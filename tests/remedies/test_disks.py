@@ -22,6 +22,7 @@ from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from metaraft.members.replace import Replacement
+from tests.api.chunk_daemons import replace_put
 from tests.driver import OPEN, Site, wait
 from tests.remedies.cases import mends
 from tests.replicas import replicas_below
@@ -467,6 +468,7 @@ def test_a_restore_is_interrupted(site):
     with site.stopped(starts=False):
         server.drives[0].erase()
     restore = server.type("backup", "restore", saved, site.folder, "--cluster-key-file", key, *OPEN)
+    replace_put(pytest.MonkeyPatch(), ChunkClient, ChunkClient.put)
     site.fail_in("backup", ChunkClient, "put")
     site.problem()
     restore.kill()
