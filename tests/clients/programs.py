@@ -13,6 +13,9 @@ from tests.driver import TRILITH
 
 _REPOSITORY = FOLDER.parent.parent
 
+TIMEOUT_S = 400
+"""Only a program that hangs should reach this. On a busy machine a scenario can take over two minutes."""
+
 
 class Programs(ExitStack):
     """Runs programs in the test's folder."""
@@ -59,7 +62,7 @@ class Programs(ExitStack):
         *line: str | Path,
         refused: str = "",
         given: bytes = b"",
-        timeout_s: float = 120,
+        timeout_s: float = TIMEOUT_S,
         cwd: Path | None = None,
         environ: Mapping[str, str] | None = None,
     ) -> str:
@@ -91,7 +94,7 @@ class Programs(ExitStack):
         scenario = f"tests.clients.scenarios.{name}"
         return self.popen(python, "-m", scenario, self.store.access.endpoint, *arguments, cwd=_REPOSITORY)
 
-    def scenario(self, python: Path, name: str, endpoint: str = "", *, timeout_s: float = 120) -> str:
+    def scenario(self, python: Path, name: str, endpoint: str = "", *, timeout_s: float = TIMEOUT_S) -> str:
         """Run one of the scenarios in a client's environment, by default with HTTP; returns the output."""
         endpoint = endpoint or self.store.access.endpoint
         trusted = str(self.store.authority)
@@ -110,7 +113,9 @@ class Client:
         self._make_bucket = make_bucket
         self._scheme = scheme
 
-    def __call__(self, *arguments: str | Path, refused: str = "", given: bytes = b"", timeout_s: float = 120) -> str:
+    def __call__(
+        self, *arguments: str | Path, refused: str = "", given: bytes = b"", timeout_s: float = TIMEOUT_S
+    ) -> str:
         """Run a command; returns its output."""
         return self.programs(*self.line, *arguments, refused=refused, given=given, timeout_s=timeout_s)
 
