@@ -213,7 +213,7 @@ class Transfers:
             raise trio.WouldBlock
         start, stop = covered_range(body, chunk.length)
         hashes = chunk.hashes if body.with_hashes else b""
-        reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop])))
+        reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop], chunk.place)))
 
     async def get_small(self, request: Request) -> bytes:
         """GET_SMALL of any chunk."""

@@ -1,4 +1,6 @@
-"""Reads the chunk files of a daemon on this host from the page cache, without a call to that daemon.
+"""Reads the chunks of a daemon on this host from the page cache, without a call to that daemon.
+
+The path of a chunk file follows from its id. The place of a packed chunk is known once the daemon has sent that chunk.
 
 Rules:
 * Nothing here waits for a drive. The file's name, its header and its blocks must all be in the kernel's caches.
@@ -33,7 +35,7 @@ def offered_folder(folder: Path) -> bytes:
 
 
 class CachedFiles:
-    """The chunk files in the folder of one disk (`chunkd.store.layout`)."""
+    """The chunk files and packs in the folder of one disk (`chunkd.store.layout`)."""
 
     def __init__(self, folder: bytes, hash_lists: HashLists) -> None:
         self._disk = Disk()
@@ -67,6 +69,30 @@ class CachedFiles:
             if found is not None:
                 known.add(chunk_id, chunk_bytes, first, found)
         return blocks[offset - start : offset - start + length]
+
+    def read_packed(self, chunk_id: bytes, offset: int, length: int) -> memoryview | None:
+        """A verified range of a packed chunk. None for a miss."""
+        place, known = self._hash_lists.place_of(chunk_id), self._hash_lists.get(chunk_id)
+        if place is None or known is None or offset + length > known[0]:
+            return None
+        start, stop = cover(offset, length, known[0])
+        blocks = memoryview(bytearray(stop - start))
+        try:
+            fd = self._disk.open_nowait(place[0])
+            try:
+                size = self._disk.read_nowait(fd, blocks, place[1] + start)
+            finally:
+                self._disk.close(fd)
+        except OSError:
+            return None
+        if size < len(blocks) or first_wrong(blocks, known[1], start // BLOCK_BYTES) is not None:
+            return None
+        return blocks[offset - start : offset - start + length]
+
+    def note_packed(self, chunk_id: bytes, number: int, salt: bytes, offset: int) -> None:
+        """Remember the `place` of a `SmallGetResponse`."""
+        path = b"%b/packs/%08x-%b.pack" % (self._folder, number, salt.hex().encode())
+        self._hash_lists.note_place(chunk_id, (path, offset))
 
     def has(self, space: int, chunk_id: bytes, offset: int) -> bool:
         """Whether the page cache has one byte of a chunk."""

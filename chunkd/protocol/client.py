@@ -369,6 +369,8 @@ class ChunkClient:
         self, chunk_id: bytes, offset: int, length: int, deadline: float, trace_id: str, space: int
     ) -> memoryview | None:
         """A verified range in one piece; None if it needs a transfer. Raises as `get`."""
+        if self.cached_files is not None and (piece := self.cached_files.read_packed(chunk_id, offset, length)):
+            return piece
         if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
             return None
         data, start, hashes = blocks
@@ -392,6 +394,8 @@ class ChunkClient:
         stop = min(stop, whole)
         if len(found.data) != stop - start:
             raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
+        if self.cached_files is not None and found.place is not None:
+            self.cached_files.note_packed(chunk_id, *found.place)
         return found.data, start, hashes
 
     async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> WholeChunk:

@@ -170,11 +170,13 @@ class SharedPutRequest(SmallPutRequest, frozen=True, array_like=True):
 
 
 class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
-    """To a `GetRequest`: as `GetResponse`, with the whole blocks that cover the range."""
+    """To a `GetRequest`: as `GetResponse`, with the whole blocks that cover the range. The `place` of a packed chunk is
+    the number and the salt of its pack, and the offset of the chunk's first byte in that pack."""
 
     length: Count
     hashes: bytes
     data: memoryview
+    place: tuple[Count, bytes, Count] | None = None
 
 
 class HaveRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -98,9 +98,9 @@ class Packs:
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
             return None
         data = memoryview(bytearray(record.size))
-        with suppress(OSError, Corrupt), PackFile(self._disk, self._layout.pack(self._pack_id(record))) as file:
+        with suppress(OSError, Corrupt), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
             if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has(record):
-                return PackedChunk(record, data)
+                return PackedChunk(pack, record, data)
         return None
 
     def open_early(self, name: Name) -> PackedChunk | None:
@@ -109,13 +109,13 @@ class Packs:
         if record := self.table.find(name) or (saved.find(name) if saved else None):
             with suppress(OSError), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
                 if is_intact(pack, record, data := file.read(record.offset, record.size)):
-                    return PackedChunk(record, data)
+                    return PackedChunk(pack, record, data)
         return None
 
     def open(self, name: Name) -> PackedChunk | None:
         """A chunk, also from the quarantine. Raises Corrupt (BadHeader), Unavailable (Loading, Overloaded)."""
         found = self._read(name, direct=False)
-        return None if found is None else PackedChunk(*found[1:])
+        return None if found is None else PackedChunk(*found)
 
     def verify(self, name: Name, *, mend: bool = False) -> Verdict:
         """Verify a chunk's record, read past the page cache. With `mend`, valid content behind a damaged head or hash

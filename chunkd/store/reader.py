@@ -18,7 +18,7 @@ from chunkd.protocol.chunk_format import (
     invalid,
 )
 from chunkd.store.health import Health
-from chunkd.store.pack_format import Record, split_record, valid_content
+from chunkd.store.pack_format import PackId, Record, split_record, valid_content
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
@@ -107,10 +107,12 @@ class FileChunk:
 
 
 class PackedChunk:
-    """A record in memory whose hash list matches its id, with the methods of `FileChunk`."""
+    """A record in memory whose hash list matches its id, with the methods of `FileChunk`. For `place`, see
+    `SmallGetResponse`."""
 
-    def __init__(self, record: Record, data: memoryview) -> None:
+    def __init__(self, pack: PackId, record: Record, data: memoryview) -> None:
         """Raises Corrupt (BadHeader)."""
+        self.place = pack.number, pack.salt, record.end - record.length
         self.name, self.length = record.name[1], record.length
         self.hashes, self.data = split_record(record, data)
         reason = invalid(self.name, self.length, self.hashes)

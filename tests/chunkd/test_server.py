@@ -414,12 +414,15 @@ async def test_a_deadline_ends_a_put(tmp_path: Path) -> None:
             await client.put(chunk_id, hashes, b"x", seen=1, deadline=trio.current_time() - 1)
 
 
-def test_the_hash_lists_of_small_chunks_take_about_the_memory_of_their_limit():
+@pytest.mark.parametrize("has_places", [False, True])
+def test_the_hash_lists_of_small_chunks_take_about_the_memory_of_their_limit(has_places):
     tracemalloc.start()
     try:
         lists = HashLists(bytes_max=500_000)
         for number in range(10_000):
             lists.add(number.to_bytes(32), 5000 + number, number.to_bytes(32))
+            if has_places:
+                lists.note_place(number.to_bytes(32), (b"/data/.trilith/disk-1/packs/%025d.pack" % number, number << 9))
         snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()

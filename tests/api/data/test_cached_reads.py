@@ -1,4 +1,4 @@
-"""Chunk files in the page cache of this host are read without their daemon, and are verified all the same."""
+"""Chunks in the page cache of this host are read without their daemon, and are verified all the same."""
 
 import errno
 import os
@@ -13,6 +13,7 @@ from api.http.ranges import Span
 from chunkd.protocol import cached_files
 from chunkd.protocol.cached_files import CachedFiles, offered_folder
 from chunkd.protocol.hash_lists import HashLists
+from chunkd.store.packs import PACKS_LEVEL
 from chunkd.transfers import Transfers
 from cluster.disk import Disk
 from cluster.errors import Corrupt
@@ -46,6 +47,8 @@ def asked(monkeypatch):
 async def stored(root, size=SIZE):
     async with running_daemons(root, slow_replica_s=600) as w:
         await until(lambda: all(one.cached_files for one in w.clients))
+        for store in w.stores.values():
+            store.packs.note_level(PACKS_LEVEL)
         w.nodes.for_get = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
         found = await w.store(data := random_bytes(size))
         await all_returned(w)
@@ -143,3 +146,40 @@ async def test_the_daemon_sends_all_if_a_sandbox_refuses_the_call_to_the_reader_
         monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(errno.ENOSYS, "refused")))
         assert await w.fetch(found) == data
         assert asked == [0]
+
+
+@pytest.fixture
+def asked_small(asked, monkeypatch):
+    """As `asked`, with the gets of packed chunks."""
+    original = Transfers.get_small_nowait
+
+    def note(self, request, reply):
+        asked.append("packed")
+        original(self, request, reply)
+
+    monkeypatch.setattr(Transfers, "get_small_nowait", note)
+    return asked
+
+
+async def test_a_packed_chunk_needs_its_daemon_only_for_the_first_read(tmp_path, asked_small, monkeypatch):
+    async with stored(tmp_path, 200_000) as (w, found, data):
+        monkeypatch.setattr(w.reader.notes, "is_due", lambda _: False)
+        opened = watch_descriptors()
+        for start, stop in ((7, 8), (0, len(data)), (BLOCK_BYTES - 1, BLOCK_BYTES + 1), (len(data) - 5, len(data))):
+            assert await w.fetch(found, start, stop) == data[start:stop]
+        assert (asked_small, opened()) == (["packed"], [])
+
+
+@pytest.mark.parametrize("change", ["flipped", "cut", "deleted"])
+async def test_a_remembered_place_yields_no_wrong_bytes(tmp_path, asked_small, change):
+    async with stored(tmp_path, 100_000) as (w, found, data):
+        assert await w.fetch(found) == data
+        (pack,) = w.config.path(w.config.chunkd[0].directory).glob("packs/*.pack")
+        if change == "flipped":
+            w.flip(0, *found.holders, 99_999)
+        elif change == "cut":
+            os.truncate(pack, 90_000)
+        else:
+            pack.unlink()
+        assert await w.fetch(found) == data
+        assert len(asked_small) > 1
