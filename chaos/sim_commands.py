@@ -83,7 +83,7 @@ def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: 
 @click.command()
 @click.option("--seeds", "seeds", metavar="A-B", help="Range of seeds (default: random, and printed).")
 @click.option("--seed", type=int, help="A single seed.")
-@click.option("--minutes", type=float, help="Fresh seeds until so much time has passed.")
+@click.option("--minutes", type=float, help="Fresh seeds until this much time has passed.")
 @click.option("--seconds", default=simulate.FAULTS_S, show_default=True, help="Virtual seconds with faults, per seed.")
 @click.option("--trace", is_flag=True, help="Print every event of --seed.")
 @_jobs
@@ -265,7 +265,7 @@ voters = _simulation(
 
 @click.command()
 @click.option("--seed", type=click.IntRange(min=0), help="A single seed.")
-@click.option("--seeds", metavar="K|A-B", help="So many fresh seeds, or a range (default: 3 fresh seeds).")
+@click.option("--seeds", metavar="K|A-B", help="This many fresh seeds, or a range (default: 3 fresh seeds).")
 @click.option(
     "--seconds",
     type=click.FloatRange(0),

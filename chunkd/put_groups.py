@@ -28,7 +28,7 @@ WAIT_S = 0.01
 """The wait ends with this number of puts, or after this time (chosen)."""
 
 BYTES_MAX = 4 * MIB
-"""A group with so many bytes takes no further put, because its writes take longer than its syncs (chosen)."""
+"""A group with this many bytes takes no further put, because its writes take longer than its syncs (chosen)."""
 
 REMEMBERED_S = 0.05
 """The uploads of an API process count for this time after its last put (chosen)."""

@@ -75,7 +75,7 @@ def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
 
 
 async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
-    """Cancel a scope after so much `running_time`."""
+    """Cancel a scope after this much `running_time`."""
     for wait_s in running_time(seconds, min(_STEP_S, seconds / 5)):
         await trio.sleep(wait_s)
     scope.cancel()

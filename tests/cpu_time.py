@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def cpu_limit(seconds: float, label: object = "") -> Iterator[None]:
-    """Fail if the context uses so much CPU time of this thread. Python's garbage collector is off meanwhile, because
+    """Fail if the context uses this much CPU time of this thread. Python's garbage collector is off meanwhile, because
     one collection of the objects of all tests can take longer than the limit."""
     gc.disable()
     began = time.thread_time()

@@ -45,7 +45,7 @@ class LostObject(msgspec.Struct, frozen=True):
 
 
 class Loss(msgspec.Struct, frozen=True):
-    """So many `objects` cannot be restored, because they need missing `chunks`. The first ones are `named`."""
+    """This many `objects` cannot be restored, because they need missing `chunks`. The first ones are `named`."""
 
     chunks: int = 0
     objects: int = 0

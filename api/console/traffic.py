@@ -68,7 +68,7 @@ class Traffic:
         return [sample for sample in self._samples if sample.at_s > at_s]
 
     def sample(self, seconds: float) -> None:
-        """End a step that took so long."""
+        """End a step that took this long."""
         totals = self._totals()
         requests, errors, received, sent, *times = map(sub, totals, self._before)
         self._before = totals

@@ -49,8 +49,8 @@ _COMPRESSED_INLINE_BYTES = 64 * KIB
 """A chunk up to this size is compressed without a thread (chosen)."""
 
 _BULK_UPLOADS_MIN = 4
-"""The chunks of so many quick uploads at a time are written past the page cache (chosen). Filling the cache takes most
-of a daemon's CPU time, and a bulk load would displace what clients read."""
+"""While at least this many large uploads run, their chunks are written past the page cache (chosen). Filling the cache
+takes most of a daemon's CPU time, and a bulk load would displace what clients read."""
 
 _RENEWED_AFTER_S = 1.0
 """Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""

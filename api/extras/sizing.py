@@ -13,7 +13,7 @@ CALM_SHARE = 0.5
 """A process is needed for each such share of a core that the event loops use together (chosen)."""
 
 CALM_ROUNDS = 30
-"""A process retires after so many rounds in which it was not needed (chosen: a start costs a second of CPU time)."""
+"""A process retires after this many rounds in which it was not needed (chosen: a start costs a second of CPU time)."""
 
 PROCESS_BYTES = 96 * MIB
 """An extra process without its buffers and caches (measured: 55 MiB)."""
@@ -31,7 +31,7 @@ def processes_max(limits: Limits, budget_bytes: float) -> int:
 
 
 def budget_of_each(budget_bytes: float, processes: int) -> float:
-    """The part of a budget for each of so many processes."""
+    """The part of a budget for each of this many processes."""
     return (budget_bytes - (processes - 1) * PROCESS_BYTES) / processes
 
 

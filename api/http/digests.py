@@ -26,7 +26,7 @@ from cluster.limits import KIB
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
 
 INLINE_BYTES = 64 * KIB
-"""Digesting so much takes about 130 us, as long as a hop to a thread and the task that waits for it."""
+"""Digesting this much takes about 130 us, as long as a hop to a thread and the task that waits for it."""
 
 NATIVE: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAKE3")
 """The checksums kept by default; S3 clients see the first one."""

@@ -26,7 +26,7 @@ from metaraft.protocol.model import Scheme
 
 
 class NewScheme(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that says how a bucket stores each chunk: as so many `copies`, or `coded` like `4+2` or `auto`."""
+    """The JSON body that says how a bucket stores each chunk: as `copies`, or `coded` like `4+2` or `auto`."""
 
     copies: int | None = None
     coded: str | None = None

@@ -41,7 +41,7 @@ class JobEntry(msgspec.Struct, kw_only=True):
     """A job. A rename that was done in one step has the `id` 0, and is not listed.
 
     `undo` is the label of the snapshot that undoes a restore. A rename is `checking` all keys before it moves one, and
-    has `checked` so many. `skipped` names the first keys that the job left as they were, and `reasons` counts all of
+    has `checked` this many. `skipped` names the first keys that the job left as they were, and `reasons` counts all of
     them by their code. `error` says why the job has failed, or why it is waiting.
     """
 

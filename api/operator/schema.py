@@ -260,9 +260,9 @@ class RoomFacts(msgspec.Struct):
 
 
 class CodingFacts(msgspec.Struct):
-    """An erasure coding that so many `buckets` use. Any `m` disks may be lost if the disks can carry it. `usable_bytes`
-    estimates how many more bytes of objects fit with it; None means unknown. Without `buckets`, only objects that await
-    their rewrite have it."""
+    """An erasure coding that this many `buckets` use. Any `m` disks may be lost if the disks can carry it.
+    `usable_bytes` estimates how many more bytes of objects fit with it; None means unknown. Without `buckets`, only
+    objects that await their rewrite have it."""
 
     k: int
     m: int

@@ -51,7 +51,7 @@ _JOIN_BYTES_MAX = 72 * 1024
 """Head and body up to this size are sent together: a system call costs more than the copy."""
 
 _READS_IN_A_ROW = 4
-"""So many reads of a body share one wait, which costs as much as a read (measured)."""
+"""A body is read up to this many times before the task waits again. A wait costs as much as a read (measured)."""
 
 _HEAD_READ_BYTES = 32 * 1024
 """Size of a read while waiting for a head: enough for the head and a small body."""
@@ -218,7 +218,7 @@ class Connection:
             buffer += data
 
     async def read_more(self, announced: int, until: float) -> bytes:
-        """The next bytes from the socket; b"" at the end. The client has `announced` at least so many more. A fast
+        """The next bytes from the socket; b"" at the end. The client has `announced` at least this many more. A fast
         client is read several times before other tasks run. Raises TooSlowError at `until`."""
         stream = self._stream
         if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):

@@ -170,7 +170,7 @@ class Connections:
         self.pass_on: Callable[[list[Arrival], bool], list[Arrival]] | None = None
         """Gets new connections, and whether they came to the public port. Returns the connections to serve here."""
         self.surplus: float = 0
-        """So many connections close after their next response."""
+        """This many connections close after their next response."""
         self.waiting: Callable[[], int] = self.stalls.__len__
         """The number of requests that only wait, for their client or for a change."""
 

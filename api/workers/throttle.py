@@ -39,7 +39,7 @@ class Pace:
         self._start_at = 0.0
 
     async def wait(self, size: int, bytes_per_s: float) -> None:
-        """Wait until a transfer of so many bytes may start."""
+        """Wait until a transfer of this many bytes may start."""
         start_at = max(trio.current_time(), self._start_at)
         self._start_at = start_at + size / max(1, bytes_per_s)
         note_progress(start_at - trio.current_time())

@@ -65,7 +65,7 @@ class BulkLoad:
         return (self._directory / DATA_FILE).stat().st_size
 
     def grow(self, keys: int) -> None:
-        """Add keys until there are so many."""
+        """Add keys until there are this many."""
         for numbers in batched(range(self.keys, keys), BATCH, strict=False):
             with self.transaction() as rows:
                 _clone_first(Counters(rows), numbers)

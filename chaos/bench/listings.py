@@ -33,7 +33,7 @@ def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
 
 
 async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
-    """Create a bucket with so many empty objects."""
+    """Create a bucket with this many empty objects."""
     async with connected_to_members(config) as client:
         await client.commit(
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
@@ -59,7 +59,7 @@ async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]
 
 
 def pages(keys: int) -> dict[str, str]:
-    """The query of each kind of page, in a bucket of so many keys."""
+    """The query of each kind of page, in a bucket of this many keys."""
     middle = quote(key_of(keys // 2, keys), safe="")
     return {
         "first page": "list-type=2&max-keys=1000",

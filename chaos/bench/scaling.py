@@ -69,7 +69,7 @@ class Scaling:
     done: Callable[[Row], None]
 
     async def keys(self, steps: Sequence[int]) -> None:
-        """One bucket with so many keys. Reads come first, because PUTs add keys.
+        """One bucket with this many keys. Reads come first, because PUTs add keys.
 
         A member scrubs its rows after each start, with a twentieth of a core: in large steps that is measured too.
         """
@@ -87,12 +87,12 @@ class Scaling:
                         note = ""
 
     async def daemons(self, steps: Sequence[int], size: int) -> None:
-        """Large objects on so many chunk daemons."""
+        """Large objects on this many chunk daemons."""
         for count in steps:
             await self._put_and_get(count, Shape(chunkds=count), 8, size)
 
     async def apis(self, steps: Sequence[int]) -> None:
-        """Small objects through so many API processes, which share a port."""
+        """Small objects through this many API processes, which share a port."""
         for count in steps:
             await self._put_and_get(count, Shape(apis=count), 64, SMALL_BYTES)
 
@@ -165,7 +165,7 @@ class Scaling:
 
 
 def fits(size: int, total_bytes: int, free_bytes: int) -> bool:
-    """Whether so many bytes of replicas leave a disk short of nearly full, with 1 % for checksums and metadata."""
+    """Whether this many bytes of replicas leave a disk short of nearly full, with 1 % for checksums and metadata."""
     return not Limits().is_nearly_full(total_bytes, free_bytes - math.ceil(size * 1.01))
 
 

@@ -67,7 +67,7 @@ WATCH_S = 0.2
 
 RETRY_S = 1.0
 RETRIES_MIN = 60
-"""The first pause after a command has failed. It doubles, until so many fit into the command's time (chosen)."""
+"""The first pause after a command has failed. It doubles, until this many fit into the command's time (chosen)."""
 
 
 @dataclass(eq=False)
@@ -266,7 +266,7 @@ class Site:
 
 
 async def poll(condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait until a condition is true, or so many seconds. Returns whether it is."""
+    """Wait until a condition is true, or this many seconds. Returns whether it is."""
     with trio.move_on_after(seconds):
         while not condition():  # noqa: ASYNC110 - other processes and files change it
             await trio.sleep(0.05)

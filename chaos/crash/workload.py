@@ -1,4 +1,4 @@
-"""`python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS`: starts one member and sends it so many operations.
+"""`python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS`: starts one member and sends it the operations.
 
 A few clients send them at once, and write each number to the file of marks after its acknowledgement: strace records
 that write. At the end the member is killed.

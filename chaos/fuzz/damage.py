@@ -29,7 +29,7 @@ def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
 
 
 def cut(random: Random, data: bytes, most: int = 4) -> list[bytes]:
-    """The data in at most so many pieces."""
+    """The data in at most this many pieces."""
     places = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
     pieces = [data[start:stop] for start, stop in zip([0, *places], [*places, len(data)], strict=True)]
     return [piece for piece in pieces if piece]

@@ -210,7 +210,7 @@ def document_example(random: Random) -> Example:
 
 
 def s3_example(random: Random, operation: Operation, most: int = 3) -> Example:
-    """A request of an S3 operation, with at most so many optional parameters and headers."""
+    """A request of an S3 operation, with at most this many optional parameters and headers."""
     path = {"service": "/", "bucket": "/BUCKET", "object": "/BUCKET/KEY"}[operation.target]
     if operation.name in ("CreateBucket", "DeleteBucket"):
         path = "/spare"

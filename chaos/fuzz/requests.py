@@ -236,7 +236,7 @@ class RequestFuzzer:
 
 
 async def _receive(stream: trio.SocketStream, received: bytearray, count: int, answered: trio.Event) -> None:
-    """Receive until the server closes the connection. `answered` is set after so many responses."""
+    """Receive until the server closes the connection. `answered` is set after this many responses."""
     try:
         async for data in stream:
             received += data

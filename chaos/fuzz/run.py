@@ -19,7 +19,7 @@ DEADLINE_S = 60.0
 """The servers' deadline for metadata, so that a busy machine causes no 503 (chosen)."""
 
 ANSWER_S = 2 * DEADLINE_S
-"""A server that does not answer for so long hangs."""
+"""A server that does not answer for this long hangs."""
 
 _SAMPLES = 200
 _SHRINK_S = 600.0

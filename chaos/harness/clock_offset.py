@@ -30,7 +30,7 @@ class Offset:
         return int(_OFFSET.unpack_from(self._map)[0])
 
     def set(self, seconds: float) -> None:
-        """Let the clock jump to so many seconds ahead of the true time, or behind it if negative."""
+        """Let the clock jump to this many seconds ahead of the true time, or behind it if negative."""
         _OFFSET.pack_into(self._map, 0, round(seconds * 1e9))
 
 

@@ -72,7 +72,7 @@ class _CountingState(State):
 
 
 class Site:
-    """So many daemons, and the metadata, with the product's default timings."""
+    """This many daemons, and the metadata, with the product's default timings."""
 
     def __init__(self, world: World, disks: int) -> None:
         self.world = world

@@ -37,7 +37,7 @@ class PollSchedule[N]:
         while True:
             await tick(self._interval_s)
             if self.is_sparing and len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
-                note_activity()  # the usual turns of so many daemons are rarer
+                note_activity()  # the usual turns of this many daemons are rarer
             overdue, turns = trio.current_time() - IDLE_TURN_S, int(tick_number() % self.idle_ticks == 0)
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
                 is_due = (position < turns or polled_at < overdue) if is_idle() else position < POLLS_MAX
@@ -48,7 +48,7 @@ class PollSchedule[N]:
         return (self.is_sparing or is_idle()) and self._skip(node)
 
     def round_s(self, daemons: int) -> float:
-        """The time in which each of so many daemons has its turn."""
+        """The time in which each of this many daemons has its turn."""
         return self._interval_s * (1 + daemons // POLLS_MAX)
 
     async def wait_turn(self, node: N, began: float) -> None:

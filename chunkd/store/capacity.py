@@ -106,7 +106,7 @@ class Capacity:
         return total, free
 
     def describe_full(self, free: int, reserve: int) -> str:
-        """Why the disk is full, with so many bytes free and reserved."""
+        """Why the disk is full, with this many bytes free and reserved."""
         root = self._layout.root
         with suppress(OSError):
             if inodes := inode_shortage(root):

@@ -84,7 +84,7 @@ READY_SUFFIX = ".ready"
 STORE_SUFFIX, STORED = ".store", "stored"
 """The request of `wait_until_stored`, and its content after a success. Any other content is the cause of a failure."""
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
-_EXITS_MAX = 3  # from so many exits on, a process counts as failed whenever it is not ready (chosen)
+_EXITS_MAX = 3  # from this many exits on, a process counts as failed whenever it is not ready (chosen)
 _LOCK_TRIES = 10  # `is_supervised` holds the lock for a moment
 _STORE_S = 60.0
 _KILLED_S = 2.0  # a process that waits for a drive outlasts SIGKILL

@@ -107,7 +107,7 @@ class PeerCheck:
             self.has_doubt = len(self._witnesses) < 2
 
     def begin_doubt(self, members: int) -> bool:
-        """Note that this process starts, in a cluster of so many members. Returns whether it may have missed the
+        """Note that this process starts, in a cluster of this many members. Returns whether it may have missed the
         removal of a host."""
         active = self.current().active
         self._own_hosts = {one.host for one in active if one.key == stored_key(self._folder, one.key.name)}

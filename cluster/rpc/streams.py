@@ -86,7 +86,7 @@ class Connection:
     that was lost, because this process has too many open files. Whoever takes a descriptor closes it."""
 
     _holds_bytes = False  # a read has a result although the socket may not be readable
-    _record_bytes = 0  # at most so many announced bytes have left the socket, but cannot be read yet
+    _record_bytes = 0  # at most this many announced bytes have left the socket, but cannot be read yet
 
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
@@ -194,8 +194,8 @@ class Connection:
                 raise trio.BrokenResourceError(str(error)) from error
 
     async def gather(self, announced: int, until: float = inf) -> None:
-        """Wait for bytes, of which the peer is known to send so many. Many packets then cost one wake-up. The wait may
-        end without a byte, and ends at `until` at the latest."""
+        """Wait for bytes, of which the peer is known to send this many. Many packets then cost one wake-up. The wait
+        may end without a byte, and ends at `until` at the latest."""
         gathered = min(announced - self._record_bytes, _GATHER_READS * self.read_bytes)
         if self._holds_bytes:
             await trio.lowlevel.checkpoint()

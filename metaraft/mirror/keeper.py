@@ -61,18 +61,18 @@ ENTRIES_BYTES_MIN = 64 * MIB
 
 ERASED_S_MIN, ERASED_S_MAX = 900.0, 12 * 3600.0
 ERASED_COPIES = 100
-"""After an erasure a new base waits as long as so many copies take, within these bounds, for further ones (chosen).
+"""After an erasure a new base waits as long as this many copies take, within these bounds, for further ones (chosen).
 The rows keep the results of commands, which may name what was erased, for less than the minimum."""
 
 USUAL_BYTES_PER_S = 64 * MIB
 """The speed of a copy that this wait assumes, unless `limits.snapshot_bytes_per_s` is set (chosen)."""
 
 CONTINUE_FAILURES_MAX = 3
-"""After so many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
+"""After this many failures of a drive, a new base does not wait for another attempt to continue its mirror (chosen)."""
 
 SPARE_SEGMENTS, SPARE_SHARE = 4, 16
-"""On the member's own drive, where a new base competes with requests, a small base waits for as many entries as so many
-segments of the journal have. Old entries may take a sixteenth of the free space (both chosen)."""
+"""On the member's own drive, where a new base competes with requests, a small base waits for as many entries as this
+many segments of the journal have. Old entries may take a sixteenth of the free space (both chosen)."""
 
 ROOM_FACTOR = 2
 """A new mirror needs this multiple of the database's size free, because its entries grow as large as its base."""

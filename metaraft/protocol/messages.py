@@ -336,7 +336,7 @@ class CatchUp(msgspec.Struct, frozen=True):
     """How a member that lags catches up. It has yet to apply `entries`.
 
     In the `step` "log" it gets and applies them. In the step "copy" it has `bytes_done` of the `bytes_total` of a
-    snapshot from the slot `source`, and in the step "check" it has verified so many. `failure` says why the last
+    snapshot from the slot `source`, and in the step "check" it has verified this many. `failure` says why the last
     snapshot failed.
     """
 

@@ -75,7 +75,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one version of a named key has wrapped: the keys of so many object `versions` and `uploads`.
+    """What one version of a named key has wrapped: the keys of this many object `versions` and `uploads`.
 
     `held` of these object versions have a legal hold, and `retained` have a retention. No retention ends after
     `until_ms`.

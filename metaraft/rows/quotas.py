@@ -70,7 +70,7 @@ def frees_room(rows: Reader, bucket: Bucket, revision: int) -> bool:
 
 
 def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
-    """The refusal QuotaExceeded if a net change of so many bytes and objects does not fit, or None."""
+    """The refusal QuotaExceeded if a net change of this many bytes and objects does not fit, or None."""
     for _, quota in quotas_of(rows, bucket):
         for unit, more, used, limit in (
             ("bytes", size, quota.used.bytes, quota.limit.bytes),

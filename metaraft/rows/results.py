@@ -24,7 +24,7 @@ SWEEP_ROWS = 4
 SHARING_LEVEL = 3
 
 SHARED_BYTES_MAX = 1024
-"""A row with so many bytes of keys and results takes no further ones (chosen: LMDB keeps it within its page)."""
+"""A row with this many bytes of keys and results takes no further ones (chosen: LMDB keeps it within its page)."""
 
 _MINUTE_MS = 60_000
 _START = prefix(Kind.RESULTS)

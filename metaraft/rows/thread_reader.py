@@ -18,7 +18,7 @@ from metaraft.rows.verified_gaps import GapVerifyingReader
 LISTING_S = 0.5
 """A page of a listing ends after this time, and the client asks for the rest (chosen: far below an attempt)."""
 
-_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for so many bytes
+_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for this many bytes
 
 
 class _Late(Exception):

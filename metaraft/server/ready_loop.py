@@ -61,7 +61,7 @@ STALLED_S = 3.0
 
 PREVIEW_AFTER_S = 0.5
 PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
-"""Reads wait so long for a commit of the database, and longer only if it lacks more than so many bytes (chosen)."""
+"""Reads wait this long for a commit of the database, and longer only if it lacks more than this many bytes (chosen)."""
 
 _SOON_S = 0.3  # longer than the interval of idle heartbeats
 _OWN_ROUND = -1  # the core counts its rounds upwards

@@ -113,7 +113,7 @@ class Copy:
             await self._copy(run, spool, batch_bytes, take)
 
     def begin_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
-        """Returns a function by which any thread reports that so many more of the `total` bytes are done."""
+        """Returns a function by which any thread reports that this many more of the `total` bytes are done."""
         self.step, self.share = step, 0.0
 
         def advance(count: int) -> None:

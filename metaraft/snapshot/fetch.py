@@ -91,7 +91,7 @@ def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
 
 
 class _Partial:
-    """The file of an `offer`. It has `bytes_done` of the offer's size, and then so many `bytes_verified`."""
+    """The file of an `offer`. It has `bytes_done` of the offer's size, and then this many `bytes_verified`."""
 
     def __init__(self, file: Path, offer: SnapshotInfo) -> None:
         self.offer = offer

@@ -33,7 +33,7 @@ PROCESSES_MAX = 8
 """Each process steps over all rows, which costs a twelfth of checking them (measured). So more would gain little."""
 
 SLICE_ROWS = 100_000
-"""After checking so many rows, a process reports them, and maps the file anew to free its page tables (chosen)."""
+"""After checking this many rows, a process reports them, and maps the file anew to free its page tables (chosen)."""
 
 _PROCESS_BYTES = 16 * MIB
 

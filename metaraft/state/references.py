@@ -30,7 +30,7 @@ SHARED_CHECKED_MAX = 4096
 _DURABLE_CACHED_MAX = 4096
 
 _STRIPE_COST = 6
-"""A stripe counts as so many of these references, so that 5 GiB of full stripes are still checked."""
+"""A stripe counts as this many of these references, so that 5 GiB of full stripes are still checked."""
 
 
 class ChunkChange(msgspec.Struct, frozen=True, gc=False):

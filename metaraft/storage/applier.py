@@ -70,16 +70,17 @@ OPEN_S = 0.05
 """How long the leader's transaction takes further slices (chosen: watches of feeds wait for its end)."""
 
 LARGE_BYTES_MIN = 32 * 1024
-"""The leader commits so many bytes of entries in a thread, and proposes further entries meanwhile (chosen)."""
+"""The leader commits this many bytes of entries in a thread, and proposes further entries meanwhile (chosen)."""
 
 ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
 
 _SHARES_MAX = 4
-"""A transaction of several slices may take so many times as long as that of one, and its disk still counts as quick."""
+"""A transaction of several slices may take this many times as long as that of one slice, and its disk still counts as
+quick."""
 
 _ALONE_FACTOR = 3
-"""The transaction of the only voter stays open so many times as long, because its commits also cost thread hops."""
+"""The transaction of the only voter stays open this many times as long, because its commits also cost thread hops."""
 
 _OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
 

@@ -68,7 +68,7 @@ _NO_END = 1 << 62
 _READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of mdb_reader_list: pid, thread, transaction
 
 VERIFIED_S = 0.05
-"""For so long, writes rely on an earlier verification of their pages. Each commit rewrites the same few pages, and
+"""For this long, writes rely on an earlier verification of their pages. Each commit rewrites the same few pages, and
 would otherwise verify them again (chosen: tens of commits, and too short for a page to leave the memory)."""
 
 ORIGIN_INDEX = 2

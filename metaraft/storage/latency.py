@@ -31,6 +31,6 @@ class LatencyEstimate:
         return self.times.last_s > _STALL_S
 
     def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
-        """Call `sync` (blocking) and measure it. `shares`: it takes the place of so many."""
+        """Call `sync` (blocking) and measure it. `shares`: it takes the place of this many."""
         self.times.timed(sync, shares)
         self._mean_s += (self.times.last_s - self._mean_s) / 8

@@ -61,7 +61,7 @@ THREADS_MAX = 16
 """Reads for one slice that wait for the drive at the same time (chosen)."""
 
 PROBES = 24
-"""If about so many keys from all parts of a slice are cached, the few cold pages among the other keys cost less than
+"""If about this many keys from all parts of a slice are cached, the few cold pages among the other keys cost less than
 the lookups of all keys (chosen)."""
 
 type _Cursor = lmdb.Cursor[memoryview]

@@ -131,8 +131,8 @@ class Scrub:
         return self._tally.rows
 
     def duration_s(self, rows: int) -> float:
-        """How long a scrub of so many rows takes with its rests: as the last one, or else as the present one suggests.
-        It is 0 while that is not known."""
+        """How long a scrub of this many rows takes with its rests: as the last one, or else as the present one
+        suggests. It is 0 while that is not known."""
         running_s = self._running_s()
         if self._took_s or running_s < LONG_S:
             return max(self._took_s, running_s if self._took_s else 0.0)
@@ -157,7 +157,7 @@ class Scrub:
             self._tree, self._read_ahead = tree, read_ahead
 
     def piece(self, seconds: float) -> bool:
-        """Read on for so long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
+        """Read on for this long; whether this scrub is complete. Blocking. Raises Corrupt (as `walk_rows`), OSError."""
         self.waited_s = 0.0
         with self._reading, errors(self._path):
             self._inode = self._read_inode()  # compaction replaces the file

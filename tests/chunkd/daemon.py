@@ -126,5 +126,5 @@ async def daemon(
 
 
 def soon(seconds: float = 30.0) -> float:
-    """A deadline so many seconds from now."""
+    """A deadline this many seconds from now."""
     return trio.current_time() + seconds

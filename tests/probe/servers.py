@@ -18,7 +18,7 @@ SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
 
 
 def contents(count):
-    """So many objects of each kind."""
+    """This many objects of each kind."""
     return {f"{kind}-{n}": Random(f"{kind}{n}").randbytes(size) for kind, size in SIZES.items() for n in range(count)}
 
 

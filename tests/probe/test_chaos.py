@@ -26,7 +26,7 @@ SWEEPS = {
 
 
 async def checked(preset, folder, target, faults=1, **options):
-    """Run a preset, and check that so many faults happened and no guarantee was violated."""
+    """Run a preset, and check that this many faults happened and no guarantee was violated."""
     run = await preset.run(folder, target, Extent(faults), seed=int(os.environ[SIM_SEED]), say=print, **options)
     assert (run.violations, run.lost, run.faults) == ([], 0, faults), run
     assert run.acknowledged_writes > 5

@@ -39,7 +39,7 @@ class Nodes(LocalCluster):
         return done.stdout if check else done.stderr
 
     def wait_for_nodes(self, count: int) -> None:
-        """Wait until so many chunk daemons are known to the API, and all are up."""
+        """Wait until this many chunk daemons are known to the API, and all are up."""
         block_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count, logs=self.logs)
 
 

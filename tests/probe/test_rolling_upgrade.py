@@ -88,7 +88,7 @@ class Clients:
             yield
 
     def wait(self, requests: int) -> None:
-        """Wait until so many more requests have ended."""
+        """Wait until this many more requests have ended."""
         goal = len(self._answered) + requests
         block_until(lambda: len(self._answered), lambda count: count >= goal)
 

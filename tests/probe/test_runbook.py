@@ -35,7 +35,7 @@ def run(cluster: LocalCluster, line: str) -> None:
 
 
 def wait_for_nodes(cluster: LocalCluster, count: int) -> None:
-    """Wait until the API knows so many chunk daemons, and all are up."""
+    """Wait until the API knows this many chunk daemons, and all are up."""
     block_until(lambda: [node["up"] for node in cluster.status()["chunkds"]] == [True] * count, logs=cluster.logs)
 
 

@@ -36,7 +36,7 @@ def main() -> None:
 @_name
 @_disks_option(required=False)
 @click.option("--coded", metavar="K+M", help="Store its objects in K data and M parity fragments, such as 4+2.")
-@click.option("--copies", type=click.IntRange(2, COPIES_MAX), help="Store so many replicas (default: as new buckets).")
+@click.option("--copies", type=click.IntRange(2, COPIES_MAX), help="The number of replicas (default: as new buckets).")
 @click.option("--archive", is_flag=True, help="Its objects must be restored before they can be read.")
 @dir_option()
 def add(

@@ -38,7 +38,7 @@ def _since(_context: click.Context, _option: click.Parameter, typed: str | None)
 @click.option("--since", metavar="TIME", callback=_since, help='Only lines from this time on, such as "2h ago".')
 @click.option("--requests", is_flag=True, help="Also the line of each request. --grep always searches these.")
 @click.option("--audit", is_flag=True, help="The audit log instead: who has changed what, and who was refused.")
-@click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The last so many (default: 100).")
+@click.option("--lines", type=click.IntRange(1, LINES_MAX), default=100, help="The number of lines (default: 100).")
 @click.option("--follow", is_flag=True, help="Go on with new lines, until Ctrl-C.")
 @uses_operator_port
 def logs(

@@ -53,7 +53,7 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 class Join(msgspec.Struct, frozen=True, tag="join"):
     """A host's request to join.
 
-    `address` is where the other nodes reach the host. `ports` has free ports for so many `disks`, on which the host
+    `address` is where the other nodes reach the host. `ports` has free ports for this many `disks`, on which the host
     listens during the request. `keys` has a public key (PEM) for each of `ROLES`. `disk_ids` has the id of each
     disk that returns with its chunks, and an empty text for each new one. `apis` is the number of API processes
     that the host wants.

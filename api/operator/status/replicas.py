@@ -122,7 +122,7 @@ def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
 
 
 def chunks_have(count: int) -> str:
-    """The start of a sentence about so many chunks."""
+    """The start of a sentence about this many chunks."""
     return plural(count, "chunk has", "chunks have")
 
 

@@ -37,7 +37,7 @@ _REFERENCES = 1000
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """A search for `chunks` that began at `revision`, and found so many `references` to lost chunks."""
+    """A search for `chunks` that began at `revision`, and found this many `references` to lost chunks."""
 
     chunks: Set[Place] | None = None
     revision: int = -1

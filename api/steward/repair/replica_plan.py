@@ -102,7 +102,7 @@ class ReplicaPlan:
 
 @dataclass(frozen=True, slots=True)
 class ChunkPlan:
-    """What a chunk needs: a plan for each of its `files`. It is `lacking` so many replicas or fragments."""
+    """What a chunk needs: a plan for each of its `files`. It is `lacking` this many replicas or fragments."""
 
     lacking: int
     files: tuple[ReplicaPlan, ...]

@@ -33,7 +33,7 @@ _OPENED = Encryption("s3", WrappedKey(b""))
 """Marks a version as encrypted for a reader that gets its object key."""
 
 type Paced = Callable[[int], Awaitable[None]]
-"""Waits until so many bytes of content may be stored."""
+"""Waits until this many bytes of content may be stored."""
 
 
 class Content(Protocol):

@@ -44,7 +44,7 @@ class Room:
             raise Refused("NoRoom", f"its new files need {needed} bytes, which is over half of the free space")
 
     async def wait(self, scheme: Scheme, content_bytes: int) -> None:
-        """Wait until so much content may be stored. Near the end of the free space, the rate falls with that space."""
+        """Wait until this content may be stored. Near the end of the free space, the rate falls with that space."""
         pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
         bytes_per_s = float(self._config.limits.rewrite_bytes_per_s(len(pool)))
         if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):

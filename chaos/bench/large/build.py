@@ -45,7 +45,7 @@ from metaraft.rows.schema import chunk_key, scheme_bytes, version_key, versions_
 from metaraft.state.counters import Counters
 
 OLD_DAYS = 100
-"""Every tenth object was stored so long ago."""
+"""The age of every tenth object, which a lifecycle rule then expires."""
 
 _GROUPS = 16
 """Keys and chunk ids are inserted in one transaction for each first hex digit. A transaction over the whole range of
@@ -69,7 +69,7 @@ def is_old(number: int) -> bool:
 
 
 async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
-    """Create a stopped cluster with three members and three disks, whose default bucket has so many objects."""
+    """Create a stopped cluster with three members and three disks, whose default bucket has this many objects."""
     roles = Roles(folder)
     limits = replace(roles.config.limits, inline_bytes=0, free_percent_min=0.0)
     roles.configure(config := replace(roles.config, limits=limits, mirror=MirrorConfig(enabled=False)))

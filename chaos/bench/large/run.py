@@ -14,7 +14,7 @@ from cluster.config import FILE_NAME, load
 from cluster.limits import MIB
 
 MEMORY_BYTES_MIN = 256 * MIB
-"""A member and its child processes need so much, however small the database is."""
+"""A member and its child processes need this much memory, however small the database is."""
 
 _RESULTS = "results.json"
 

@@ -82,7 +82,7 @@ def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 @contextmanager
 def on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
-    """`trilith server` and `minio server`, each on so many folders and with HTTP. Raises Unavailable."""
+    """`trilith server` and `minio server`, each on `count` folders and with HTTP. Raises Unavailable."""
     with trilith_server(folder, count) as (trilith, cluster):
         minio = replace(trilith.access, endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
         with _server_process(folder, minio, [f"{folder}/minio-{number}" for number in range(1, count + 1)]) as process:
@@ -92,7 +92,7 @@ def on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
 
 @contextmanager
 def trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalCluster]]:
-    """`trilith server` on so many folders, with HTTP. Raises Unavailable."""
+    """`trilith server` on `count` folders, with HTTP. Raises Unavailable."""
     port, console = free_ports(2)
     access = Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
     drives = [folder / f"trilith-{number}" for number in range(1, count + 1)]

@@ -67,7 +67,7 @@ _BATCHES = (1, 3, 250)
 """Rows that one command trims, so that other commands come between its batches."""
 
 _NEAR_MS = 30_000
-"""Times up to so long before the history are read too. They may be refused, but never be wrong."""
+"""Times up to this long before the history are read too. They may be refused, but never be wrong."""
 
 
 class _Job(NamedTuple):

@@ -25,7 +25,7 @@ GARBAGE_BYTES = 100_000
 
 _BURST_PUTS = 9
 _BURST_S = 2.0
-"""So many concurrent puts form groups in a chunk daemon (`chunkd.put_groups`), and so long is the mean pause."""
+"""The puts of a burst, which form groups in a chunk daemon (`chunkd.put_groups`), and the mean pause between bursts."""
 
 _INLINE_BYTES = 4096
 

@@ -48,7 +48,7 @@ def is_colder(storage_class: str, than: str) -> bool:
 
 
 def slice_of_range(bucket_id: int, number: int, ranges: int) -> int:
-    """The slice whose holder scans the range `number` of so many `ranges`."""
+    """The slice whose holder scans the range `number` of this many `ranges`."""
     return (bucket_id + number * SLICES // ranges) % SLICES
 
 

@@ -46,7 +46,7 @@ async def read_and_compare(o, scope=None, *, repair=False):
 
 
 async def check(o, *, repair=False, disks=3):
-    """As `trilith backup check`, while so many disks are up."""
+    """As `trilith backup check`, while this many disks are up."""
     admin = admin_of(o)
     assert len(admin.nodes.up()) == disks
     found = await check_consistency(admin, repair=repair)

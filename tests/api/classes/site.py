@@ -45,7 +45,7 @@ class TieredCluster:
         return sorted(int.from_bytes(disk_id) for disk_id, some in there.items() for _ in some)
 
     async def settled(self, key, pool, files=3):
-        """Wait until an object has so many files, each on a disk of its own among `pool`. Returns the disks."""
+        """Wait until an object has this many files, each on a disk of its own among `pool`. Returns the disks."""
         with skipping_idle_time():
             return await until(lambda: self.disks_of(key), lambda found: len(found) == len(pool & {*found}) == files)
 

@@ -20,7 +20,7 @@ from tests.steady import SteadyClock
 
 
 class AckRecorder:
-    """Metadata that records late acknowledgements, after so many failures."""
+    """Metadata that records late acknowledgements, after this many failures."""
 
     def __init__(self, failures: int = 0) -> None:
         self.failures = failures

@@ -39,7 +39,7 @@ def fetched(monkeypatch):
 
 
 def patterns(scheme, count):
-    """All ways in which so many fragments are each lost or corrupt."""
+    """All ways in which this many fragments are each lost or corrupt."""
     kinds = [*product(("lost", "corrupt"), repeat=count)]
     return [dict(zip(some, how, strict=True)) for some in combinations(range(scheme.disks), count) for how in kinds]
 

@@ -53,7 +53,7 @@ def no_processes(monkeypatch):
 
 
 def remains(root, members=1):
-    """A cluster's folder `c` with so many of its three members, and two of its three disks."""
+    """A cluster's folder `c` with this many of its three members, and two of its three disks."""
     config = creating.create(root / "c", creating.Shape(chunkds=0, port=7001))
     values = {"s3.region": "north", "audit.webhook": "https://user:hidden@localhost/", "limits.free_bytes_min": 0}
     config = change_settings(config, values | {"limits.journal_segment_bytes": 65536}, write=True)

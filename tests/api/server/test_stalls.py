@@ -42,7 +42,7 @@ class Client:
         await self._stream.send_all(raw)
 
     async def read(self, least: int) -> bytes:
-        """The body, as far as it is here, and at least so much; less only if the connection ends."""
+        """The body, as far as it is here, and at least this much; less only if the connection ends."""
         while len(self.body) < least:
             try:
                 piece = await self._stream.receive_some(MIB)
@@ -86,7 +86,7 @@ def content_of(o: LocalOperations) -> Handler:
 
 
 async def stalled(server: Edge, clock: SteadyClock, count: int) -> None:
-    """Wait until the server has found out that so many clients have stopped reading."""
+    """Wait until the server has found out that this many clients have stopped reading."""
     with trio.fail_after(600):
         while len(server.connections.stalls) < count:
             await clock.settle(0.02)  # what the sockets take, they take at once

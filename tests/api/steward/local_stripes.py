@@ -27,7 +27,7 @@ class Stripes:
         return await self.o.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
 
     async def put(self, key, size=CODED_BYTES_MIN + 70_000, files=6):
-        """Store an object, and return its stripe once the rows name so many files."""
+        """Store an object, and return its stripe once the rows name this many files."""
         self.contents[key] = random_bytes(size)
         await self.o.put(key, self.contents[key])
         await until(lambda: self.layout(key), lambda layout: sum(map(len, layout)) >= files)

@@ -24,7 +24,7 @@ class Clock:
         return self.now
 
     def run(self, scrub: Scrub, seconds: float) -> None:
-        """Run the scrub for so long."""
+        """Run the scrub for this long."""
         end = self.now + seconds
         while self.now < end:
             self.now += scrub.step()

@@ -15,7 +15,7 @@ def keys(visitor: Visitor, bucket: str = BUCKET) -> dict[str, int]:
 
 
 def wait_for_jobs(visitor: Visitor, count: int) -> None:
-    """Wait until the timeline shows so many jobs as done."""
+    """Wait until the timeline shows this many jobs as done."""
     visitor.page.locator(".jobs .badge").get_by_text("done").nth(count - 1).wait_for()
 
 

@@ -57,7 +57,7 @@ class NewBuckets:
             self.acknowledged.append(f"{prefix}-{number}")
 
     async def more(self, count: int = 20) -> None:
-        """Wait until so many more are acknowledged."""
+        """Wait until this many more are acknowledged."""
         goal = len(self.acknowledged) + count
         await until(lambda: len(self.acknowledged), lambda found: found >= goal)
 
@@ -118,7 +118,7 @@ class LoadedMembers:
 
 @asynccontextmanager
 async def site(*, members: int = 3) -> AsyncIterator[LoadedMembers]:
-    """So many processes, and two clients that load them."""
+    """This many processes, and two clients that load them."""
     with cluster_folder(members=members) as config, processes_of(config) as processes:
         processes.start(*(member.slot for member in config.member))
         async with client_of(config) as client, connected(config, identity(config, "operator")) as operator:

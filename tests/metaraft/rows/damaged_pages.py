@@ -1,4 +1,4 @@
-"""`DIRECTORY ROWS FLIPS PAGES` damages a database of so many rows in many ways, one at a time, and prints the outcomes.
+"""`DIRECTORY ROWS FLIPS PAGES` damages a database of ROWS rows in many ways, one at a time, and prints the outcomes.
 
 Each trial is a forked process, because LMDB may crash. It reads the keys of the damaged page in all ways, and then
 replaces them in a transaction that it aborts. Its outcome is its worst answer: right, error, crash, or wrong.

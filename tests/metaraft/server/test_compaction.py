@@ -23,7 +23,7 @@ from tests.polling import until
 
 
 async def fill(client, count):
-    """Store the key `k`, and leave the free pages of so many deleted objects."""
+    """Store the key `k`, and leave the free pages of this many deleted objects."""
 
     async def commit(command):
         await client.commit(command, deadline=soon())

@@ -164,7 +164,7 @@ class World:
         return reply
 
     async def hear(self, messages: int) -> None:
-        """Wait until so many more messages were sent."""
+        """Wait until this many more messages were sent."""
         goal = self.sent + messages
         while self.sent < goal:
             self.heard = trio.Event()

@@ -21,7 +21,7 @@ from tests.metaraft.snapshot.snapshot_files import create_snapshot
 
 
 def filled(directory: Path, entries: int) -> tuple[Store, Twin]:
-    """A database and its twin after a run of so many entries."""
+    """A database and its twin after a run of this many entries."""
     store, twin = new_store(directory), Twin()
     log = list(itertools.islice(run(1), entries))
     store.apply(log)

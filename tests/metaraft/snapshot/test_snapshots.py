@@ -35,7 +35,7 @@ def files(members: Members) -> set[str]:
 
 
 async def write(client: MetaClient, bytes_min: int) -> None:
-    """Write entries of so many bytes together."""
+    """Write entries of this many bytes together."""
     for number in range(0, bytes_min, 16_000):
         await client.commit(Touch(b"%d" % number + b"x" * 16_000), deadline=soon())
 

@@ -81,7 +81,7 @@ class World:
             self.settings[name] = number
 
     async def touch(self, size: int) -> None:
-        """Write one entry of so many bytes, which leaves no row."""
+        """Write one entry of this many bytes, which leaves no row."""
         await self.client.commit(Touch(bytes(size)), deadline=soon())
 
     def resident_bytes(self, slot: int) -> int:

@@ -126,7 +126,7 @@ class StoredMetadata(Metadata):
         self._dies = True
 
     def cut_power(self, lasted: int) -> None:
-        """Power failure: what was synced remains, and `lasted` of the transactions since, if there are so many."""
+        """Power failure: what was synced remains, and `lasted` of the transactions since, if there are this many."""
         written = self._written[min(lasted, len(self._written) - 1)]
         self._die(written.data)
         assert self._store.applied == written.applied

@@ -37,7 +37,7 @@ async def large(o, monkeypatch):
 
 
 async def run_check(o, folder, *, reads=False, restart=False, queries_max=None):
-    """The report, or None if the check was interrupted after so many pages."""
+    """The report, or None if the check was interrupted after this many pages."""
     pages = count(1)
 
     async def interrupt(query):

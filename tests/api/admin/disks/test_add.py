@@ -21,7 +21,7 @@ CONFIG = Config(format=1, cluster_id="c")
 
 @pytest.mark.parametrize("commands", [0, 1, 2])
 async def test_a_removed_disk_returns_even_if_the_command_is_interrupted(commands: int) -> None:
-    """Interrupted after so many commands of the metadata, and repeated."""
+    """Interrupted after this many commands of the metadata, and repeated."""
     meta, disk = FakeMetadata(), Disk(b"d" * 16, "chunk-1", "z", 1)
 
     async def read() -> SpaceInfo:

@@ -21,7 +21,7 @@ OLD, NEW = random_bytes(5000), random_bytes(6000)
 
 
 async def lose(cluster, count):
-    """Delete all chunk files, when there are so many."""
+    """Delete all chunk files, when there are this many."""
     for file in await until(lambda: replicas_below(cluster.config.path(".")), lambda files: len(files) == count):
         file.unlink()
 
