@@ -332,8 +332,8 @@ class ChunkServer:
     # ---- upkeep
 
     async def _probe_drive(self) -> None:
-        """Notice a drive that dies or hangs at rest, unless a read could wake it."""
-        while self._store.is_solid:
+        """Notice a drive that dies, hangs or is frozen at rest."""
+        while True:
             await doze(PROBE_S)
             self._threads.client_writes.append(began := time.monotonic())
             try:
@@ -343,16 +343,21 @@ class ChunkServer:
 
     async def _watch_disk(self) -> None:
         """No event reports an unmount, or that a file system has stopped."""
+        has_changed = False
 
         def is_present() -> bool:
+            nonlocal has_changed
             if self._store.is_gone():
                 return False
             self._store.check_mount()
+            has_changed = self._short_flag.has_folder_changed()
             began, space = time.monotonic(), self._read_space()
             self._space = (began, space) if space[0] == "ok" else None
             return True
 
         while await self._threads.read(is_present):
+            if has_changed:
+                self._short_flag.note_change(of_folder=True)
             if self._space is not None:
                 _, _, total, free, _ = self._space[1]
                 self._upkeep.note_space(is_low=self._limits.is_nearly_full(total, free))

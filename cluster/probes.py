@@ -48,6 +48,18 @@ def _version(path: Path) -> object:
     return facts.st_dev, facts.st_ino, facts.st_mtime_ns, facts.st_ctime_ns, facts.st_size
 
 
+def probe_for_writes(file: Path) -> None:
+    """Wait while the file system of a file is frozen. Raises OSError (EROFS, EIO) if it takes no writes.
+
+    The kernel asks the file system for the right to write before it finds that the file is no folder to remove.
+    """
+    try:
+        os.rmdir(file)
+    except OSError as error:
+        if error.errno in (errno.EROFS, errno.EIO):
+            raise
+
+
 def probe_by_reading(files: Iterable[Path]) -> None:
     """Read one of the files from its drive, past the page cache. Raises OSError (EIO) if the drive delivers none of
     them. A single bad sector or a missing file is no failure of the drive."""

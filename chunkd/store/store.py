@@ -51,7 +51,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import is_kept
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
-from cluster.probes import WatchedFiles, probe_by_reading
+from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
 from cluster.twin_files import twins
 from cluster.volumes import rotates
 from cluster.waits import SyncTimes, TimedDisk
@@ -96,8 +96,7 @@ class Store:
         self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
         self.cached_folder = offered_folder(directory)
-        self.is_solid = rotates(directory) is False
-        """Whether the drive is known not to spin, so that a read cannot wake it."""
+        self._is_solid = rotates(directory) is False
         self._format = WatchedFiles()
         self._limits = limits
         self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)
@@ -744,9 +743,11 @@ class Store:
         return is_gone
 
     def probe(self) -> None:
-        """Read from the drive, and fail the disk if the drive is dead."""
+        """Wait while the drive is frozen. Read from it unless that could wake it, and fail the disk if it is dead."""
+        with suppress(OSError):  # `check_mount` notices these
+            probe_for_writes(self._layout.format)
         try:
-            probe_by_reading(twins(self._layout.format))
+            probe_by_reading(twins(self._layout.format) if self._is_solid else ())
         except OSError as error:
             self.health.classify_error(error, f"reading {self._layout.root}")
 

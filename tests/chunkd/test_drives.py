@@ -14,7 +14,7 @@ from chunkd.store.layout import prepare
 from cluster.config import dump
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
-from cluster.limits import MIB, Limits
+from cluster.limits import MIB, Limits, Timings
 from tests.chunkd.daemon import make_config, soon
 from tests.chunkd.transfers import get, put
 from tests.polling import PATIENCE_S, until
@@ -38,10 +38,10 @@ class OnDrive:
         (folder / "cluster.toml").write_text(dump(self.config))
 
     @asynccontextmanager
-    async def running(self):
+    async def running(self, program=("-m", "chunkd")):
         """The daemon is killed at the end, so its pack has no index."""
         config = self.config
-        line = [sys.executable, "-m", "chunkd", "--config", Path(config.base, "cluster.toml"), "--node", "n1"]
+        line = [sys.executable, *program, "--config", Path(config.base, "cluster.toml"), "--node", "n1"]
         with subprocess.Popen([*self.drives.enter, *line]) as self.process:  # noqa: ASYNC220
             try:
                 async with trio.open_nursery() as nursery:
@@ -115,6 +115,17 @@ async def test_a_frozen_drive_is_read_while_writes_pile_up(disk):
             for _ in range(20):
                 nursery.start_soon(attempt, lambda: client.have([deleted], deadline=soon()))
             await disk.serves("ok")
+
+
+@pytest.mark.parametrize("kind", ["ext4"])
+async def test_a_frozen_drive_is_noticed_without_a_write(disk):
+    config = replace(disk.config, timings=Timings(transfer_idle_s=1))
+    await trio.Path(config.base, "cluster.toml").write_text(dump(config))
+    async with disk.running(("-c", "from chunkd import __main__, server; server.PROBE_S = 0.1; __main__.main()")):
+        await disk.serves("ok")
+        with disk.drives.frozen(disk.drive):
+            await until(disk.status, lambda status: "frozen" in status.reason)
+        await disk.serves("ok")
 
 
 @pytest.mark.parametrize("kind", ["ext4", "xfs"])

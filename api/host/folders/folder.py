@@ -27,7 +27,7 @@ from cluster.installed import ProgramReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, take_lock
-from cluster.probes import WatchedFiles, probe_by_reading
+from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
 from cluster.volumes import depth_of, has_aborted, is_mount_point, rotates
 from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
@@ -222,11 +222,7 @@ class Folder:
         not spin must also deliver a file."""
         if has_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")
-        try:  # the kernel asks the file system for the right to write before it finds that this is no folder
-            os.rmdir(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
-        except OSError as error:
-            if error.errno in (errno.EROFS, errno.EIO):
-                raise
+        probe_for_writes(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
         if self.rotates is False:
             probe_by_reading([self.path / COPY_FILE, self.path / FILE_NAME])
 

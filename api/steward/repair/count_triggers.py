@@ -7,6 +7,7 @@ reported.
 |---|---|
 | a daemon responds again, or has restarted | always, but it may be limited to that disk |
 | a daemon has lost reports | always |
+| a daemon restarts whose disk took no writes | always: it could not note that it had reports |
 | a process that wrote chunks has crashed | always: daemons show that as lost reports |
 | this process has become the steward | always: it does not know what happened before |
 | a count was interrupted | always |
@@ -39,6 +40,7 @@ class CountTriggers:
         self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
         self._at_begin = self._counted = self._daemons
         self._seen: dict[bytes, tuple[bytes, int]] = {}  # the last boot and dropped reports of each disk
+        self._unwritable: set[bytes] = set()  # the disks that took no writes when they were last seen
         self._returned: set[bytes] = set()
         self._in_count: set[bytes] = set()  # the disks of an unfinished count of some disks
         self._loading: set[bytes] = set()
@@ -58,6 +60,7 @@ class CountTriggers:
         for status in statuses:
             if (status.disk_id, status.boot, status.short_dropped) not in self._daemons:
                 self._note_daemon(status)
+        self._unwritable = (self._unwritable | {status.disk_id for status in statuses}) - able
         self._loading = {status.disk_id for status in statuses if status.loading}
         self._able_again |= not able <= self._able
         self._daemons, self._able = daemons, able
@@ -66,7 +69,8 @@ class CountTriggers:
         """A daemon is new or back, or has lost reports. Lost reports may have named chunks on any disk."""
         boot, dropped = self._seen.get(status.disk_id, (None, 0))
         self._seen[status.disk_id] = status.boot, status.short_dropped
-        if boot is None or status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0):
+        has_lost = status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0)
+        if boot is None or has_lost or (boot != status.boot and status.disk_id in self._unwritable):
             self._changed = True
         else:
             self._returned.add(status.disk_id)

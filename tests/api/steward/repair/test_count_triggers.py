@@ -69,3 +69,11 @@ def test_a_count_that_has_waited_for_a_daemon_does_not_put_off_the_next() -> Non
     triggers.note_scanned(10, 10, 100)
     triggers.note_nodes([node(boot=b"2")])
     assert triggers.is_due(11, known_short=False)
+
+
+@pytest.mark.parametrize(("state", "only_disks"), [("ok", True), ("full", False), ("read_only", False)])
+def test_all_chunks_are_counted_after_the_restart_of_a_daemon_that_could_not_note_its_reports(state, only_disks):
+    triggers = after_count()
+    for seen in (node(state=state), node(connected=False), node(boot=b"2")):
+        triggers.note_nodes([seen])
+    assert triggers.needs_only_disks == only_disks

@@ -15,6 +15,7 @@ from api.steward.repair.reconciler import Reconciler
 from api.workers.worker import run_workers
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.lost_reports import SHORT_NAME, flag_disks
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from tests.api.chunk_daemons import replace_put
 from tests.api.local_operations import LocalOperations
@@ -191,3 +192,11 @@ async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier
         assert set(counts) == {1}
         await o.disks.start(0)
         await until(lambda: not counts[-1])
+
+
+@pytest.mark.slow
+async def test_a_running_daemon_finds_the_flag_of_a_writer_that_has_stopped(tmp_path, monkeypatch):
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        await flag_disks(config := o.disks.config, PATIENCE_S)
+        await until(lambda: counts)
+        await until(lambda: not any((config.path(node.directory) / SHORT_NAME).exists() for node in config.chunkd))
