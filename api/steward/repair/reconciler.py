@@ -14,6 +14,7 @@ Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` de
   replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
   It also runs routinely without an event, because a replica may vanish unnoticed.
 * After the return of a daemon, a large cluster counts only the files on its disk. If one is missing, a check follows.
+* If a count of a large cluster finds only a few short chunks, it ends when these are restored.
 * A check begins with searches for what the rows alone show: chunks with too few holders, and chunks on draining disks.
   So copying begins with the first page. Only a complete count afterwards declares the work done.
 * Chunks are restored in the order of how many more files they may lose; only then do replicas move.
@@ -122,6 +123,7 @@ class Reconciler:
         self._progress = self._new_progress(0)
         self._lost = LostSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
         self._unanswered: tuple[str, ...] = ()
+        self._counted_from = 0  # the revision at which the last count began
         self._check_soon = False
         self._triggers = CountTriggers()
         self._reporting = trio.Lock()
@@ -318,6 +320,8 @@ class Reconciler:
         while 0 < found.to_do < before:
             before, places_all = found.to_do, places_all or found.moving > 0
             await self._restore_found(found, disks)
+            if await self._end_early(found, disks):
+                return True
             if progress.is_stored:  # at level 1 the metadata drops no surplus replicas either
                 await progress.scan(Scan("moving", places_all=places_all), disks)
             found = await self._count(Scan("counting", places_all=places_all), disks)
@@ -414,6 +418,18 @@ class Reconciler:
                 await progress.check_disks(disks)
                 await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks, progress.note_made)
 
+    async def _end_early(self, found: Tally, disks: DiskSet) -> bool:
+        """End the repair of a large cluster without further passes, if the last count has named all its work, and that
+        work is done. Returns whether it has."""
+        has_other_work = found.moving or found.surplus or found.lost or found.fragile or disks.draining
+        if has_other_work or self._unanswered or found.chunks <= scanner.SAMPLED_MAX or not _names_all(found):
+            return False
+        now = await self._recheck(found, disks)
+        if now.short or now.to_do:
+            return False
+        await self._store_count(now, disks)
+        return True
+
     async def count(self, epoch: int) -> Tally:
         """Check all chunks as a routine pass does, and repair nothing. Raises Refused (DisksChanged)."""
         self._progress.epoch, space = epoch, await self._read_space()
@@ -424,7 +440,7 @@ class Reconciler:
     async def _count(self, scan: Scan, disks: DiskSet) -> Tally:
         """Check all chunks, and report the number of under-replicated ones."""
         space, began, running = await self._read_space(), trio.current_time(), self._running()
-        revision = scan.number or space.revision
+        self._counted_from = scan.number or space.revision
         self._triggers.note_nodes(self._nodes.status())
         if not scan.number:  # a continued count does not cover the events since its start
             self._triggers.note_begun()
@@ -437,13 +453,18 @@ class Reconciler:
         self._unanswered = self._missed(found, running)
         for name in self._unanswered:
             note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
-        if 0 < found.short == sum(map(len, found.names.values())):
+        if found.short and _names_all(found):
             if found.lost or space.under_replicated is not None:  # otherwise their replicas may be in flight
-                await self._report_count(revision, found)
+                await self._report_count(found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
+        await self._store_count(found, disks)
+        self._triggers.note_finished()
+        return found
+
+    async def _store_count(self, found: Tally, disks: DiskSet) -> None:
         if found.short or not self._unanswered:
-            await self._report_count(revision, found)
+            await self._report_count(found)
         await self._progress.save(
             step="counting" if found.short or found.to_do or self._unanswered else "done",
             chunks=found.chunks,
@@ -455,8 +476,6 @@ class Reconciler:
             draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
             unanswered=self._unanswered,
         )
-        self._triggers.note_finished()
-        return found
 
     def _missed(self, found: Tally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
         """The daemons that did not answer a count, although they were `running` before it and have run since. Any
@@ -479,15 +498,21 @@ class Reconciler:
                 add_plan(found, one, plan, disks.absent, len(names))
         return found
 
-    async def _report_count(self, revision: int, found: Tally) -> None:
+    async def _report_count(self, found: Tally) -> None:
         async with self._reporting:
             short = found.short
             if not short and (short := self._triggers.left_short):  # the count may have passed their rows before
                 self._triggers.note_left(short, known_short=False)
             with suppress_refused("LevelTooLow"):
-                await self._meta.commit(CountUnderReplicated(revision, short, found.lost, self._progress.epoch))
+                counted = CountUnderReplicated(self._counted_from, short, found.lost, self._progress.epoch)
+                await self._meta.commit(counted)
         self._lost.note_count(found)
         _log.info("under_replication_counted", chunks=short, lost=found.lost)
 
     async def _read_space(self) -> SpaceInfo:
         return await self._nodes.space.read(since=trio.current_time())
+
+
+def _names_all(found: Tally) -> bool:
+    """Whether a count has kept the ids of all its short chunks."""
+    return found.short == sum(map(len, found.names.values()))

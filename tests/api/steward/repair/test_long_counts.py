@@ -104,3 +104,15 @@ async def test_a_count_continues_after_a_restart_and_a_long_one_puts_off_the_nex
         assert progress_of(o).started_ms == began_ms
         o.meta.state.now_ms += 1000 * HOUR_S
         await until(lambda: progress_of(o).started_ms > began_ms)
+
+
+@pytest.mark.slow
+async def test_one_short_chunk_costs_no_further_pass(tmp_path, monkeypatch):
+    async with large(tmp_path, monkeypatch) as (o, nursery, run):
+        o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
+        nursery.start_soon(run)
+        done = await until(lambda: progress_of(o), lambda found: found and found.step == "done")
+        scans = {one.progress.scan for one in o.meta.commits if isinstance(one, ReportRepair)} - {None}
+        assert [one.step for one in scans] == ["counting"]
+        assert (done.made, done.left, {*replicas(o).values()}) == (1, 0, {3})
+        assert o.meta.state.ask(GetSpace()).space.under_replicated is None
