@@ -228,7 +228,8 @@ class Comparison:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
         self._differing = self._faults.keys() | counts | self._disagreeing | endangered
-        await trace(self._admin.meta, self._differing | self._corrupt.keys(), self._note, self._admin.progress)
+        places = self._differing | self._corrupt.keys()
+        await trace(self._admin.meta, places, self._note, self._admin.progress, self._bookmarks)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)

@@ -3,6 +3,9 @@
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
+import msgspec
+
+from api.admin.check.bookmarks import Bookmarks
 from api.client.progress import Meter
 from api.data.chunk_rows import Place
 from api.http.version_ids import id_of
@@ -14,30 +17,55 @@ type OnObject = Callable[[Reference, set[Place]], object]
 """Called for each affected version or upload, with the searched chunks that the object references. The `Reference` only
 identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
 
+_HITS_MAX = 100_000
+"""The bookmark stays where it is once it has this number of references (chosen: about 20 MB)."""
+
+
+class _Traced(msgspec.Struct):
+    """The bookmark of a search for `places`. `hits` are the references before `cursor` that have some of them."""
+
+    places: set[Place]
+    cursor: bytes | None = b""
+    hits: list[Reference] = []
+
 
 async def trace(
-    meta: MetaCalls, places: AbstractSet[Place], on_object: OnObject, progress: Meter | None = None
+    meta: MetaCalls,
+    places: AbstractSet[Place],
+    on_object: OnObject,
+    progress: Meter | None = None,
+    bookmarks: Bookmarks | None = None,
 ) -> None:
     """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
     if not places:
         return
     last: Reference | None = None
     found: set[Place] = set()
-    progress = progress or Meter(None)
-    progress.start("references searched for affected objects", None)
-    async for page in meta.pages(ListReferences(), throttled):
-        progress.add(len(page.references))
-        for reference in page.references:
-            hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
-            if not hit:
-                continue
-            if last is None or object_of(last) != object_of(
-                reference
-            ):  # an object may have many consecutive references
-                if last is not None:
-                    on_object(last, found)
-                last, found = reference, set()
+
+    def take(reference: Reference) -> bool:
+        """Returns whether the reference has a searched chunk. An object may have many consecutive references."""
+        nonlocal last, found
+        if hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places:
+            if last is not None and object_of(last) != object_of(reference):
+                on_object(last, found)
+                found = set()
+            last = reference
             found |= hit
+        return bool(hit)
+
+    progress, bookmarks = progress or Meter(None), bookmarks or Bookmarks()
+    stored = bookmarks.load("trace", _Traced)
+    traced = stored if stored and places <= stored.places else _Traced(set())
+    traced.places, traced.hits = {*places}, [*filter(take, traced.hits)]
+    progress.start("references searched for affected objects", None)
+    if traced.cursor is not None:
+        async for page in meta.pages(ListReferences(traced.cursor), throttled):
+            progress.add(len(page.references))
+            hits = [*filter(take, page.references)]
+            if len(traced.hits) < _HITS_MAX:
+                traced.cursor = page.cursor
+                traced.hits += hits
+                bookmarks.note("trace", traced)
     if last is not None:
         on_object(last, found)
 

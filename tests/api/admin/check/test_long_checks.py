@@ -19,7 +19,7 @@ from api.admin.schema import CheckRequest
 from cluster.work_folder import FINDINGS_FILE, FolderFinding
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.disks import ChangeDisk
-from metaraft.protocol.queries.chunks import FindOrphans, ListChunks
+from metaraft.protocol.queries.chunks import FindOrphans, ListChunks, ListReferences
 from tests.api.admin.local_admin import admin_of, chunk_of, compare, leave_on
 from tests.api.steward.local_steward import rows, stop_daemon, stored
 from tests.polling import until
@@ -36,12 +36,12 @@ async def large(o, monkeypatch):
     return o
 
 
-async def run_check(o, folder, *, reads=False, restart=False, queries_max=None):
+async def run_check(o, folder, *, reads=False, restart=False, queries_max=None, kinds=ListChunks | FindOrphans):
     """The report, or None if the check was interrupted after this many pages."""
     pages = count(1)
 
     async def interrupt(query):
-        if isinstance(query, ListChunks | FindOrphans) and queries_max and next(pages) > queries_max:
+        if isinstance(query, kinds) and queries_max and next(pages) > queries_max:
             raise Interrupted
 
     o.meta.before = interrupt
@@ -77,6 +77,17 @@ async def test_a_check_that_is_interrupted_again_and_again_finds_each_difference
     ]
     assert any("interrupted check that began" in line for line in describe_report(report, ""))
     assert (await run_check(o, tmp_path)).continued_ms == 0
+
+
+@pytest.mark.slow
+async def test_the_search_for_affected_objects_continues(large, tmp_path, monkeypatch):
+    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_MAX", 1)
+    for key in "af":
+        large.disks.chunk_file(0, bytes.fromhex(await chunk_of(large, key))).unlink()
+    for _ in range(9):  # each run reads fewer pages than the search has
+        if report := await run_check(large, tmp_path, queries_max=4, kinds=ListReferences):
+            break
+    assert [one.key for one in report.objects] == ["a", "f"]
 
 
 @pytest.mark.slow
