@@ -31,20 +31,21 @@ from api.client.s3_writes import (
     lock_in,
     md5_header,
     part_element,
+    put_document,
     stored_parts,
 )
 from api.http.storage_classes import STORAGE_CLASS
-from api.importing.alignment import mark_of_copy, mark_of_losses, mark_of_source
+from api.importing.alignment import mark_of_copy, mark_of_losses, mark_of_source, version_id_in
 from api.importing.checksums import SHOW_CHECKSUM, SourceChecksum, checksum_in, has_checksum
 from api.importing.direct import VERIFIED
 from api.importing.listing import NULL, Version, head
 from api.importing.metadata import ENCRYPTION, describe
 from api.importing.record import Record
 from api.s3.formats.locks import HOLD, MODE, lock_headers
-from api.s3.formats.originals import original_header
+from api.s3.formats.originals import QUIET, original_header
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
-from metaraft.protocol.locks import Lock
+from metaraft.protocol.locks import Lock, Retention
 from metaraft.protocol.originals import Original
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
@@ -54,6 +55,9 @@ _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MI
 
 _NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
 """Errors for a part that is empty, for parts whose numbers have gaps, and of stores that serve no parts."""
+
+_ENDED = Retention("GOVERNANCE", 1000)
+"""A write with this retention does not get the bucket's default. It has ended, so it can be removed afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +132,7 @@ class Transfer:
         self._stays_plain = self._stays_standard = self._drops_checksum = False
         self._final = {**self.condition, **(original_header(self.original) if self.original else {})}
         self._checksum: SourceChecksum | None = None
-        self._has_checksum = False
+        self._has_checksum = self._has_ended_retention = False
 
     def run(self) -> Copied:
         """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
@@ -136,7 +140,7 @@ class Transfer:
         try:
             while True:
                 try:
-                    return self._run()
+                    return self._without_ended_retention(self._run())
                 except _WrongChecksum:
                     self._drops_checksum = True
                 except Refused as error:
@@ -153,6 +157,14 @@ class Transfer:
         except BaseException:
             self.stores.source.close()  # a response may be unread
             raise
+
+    def _without_ended_retention(self, copied: Copied) -> Copied:
+        """After a kill or a refusal the copy keeps that retention, which protects nothing."""
+        if self._has_ended_retention:
+            query = {"retention": "", "versionId": version_id_in(copied.mark)}
+            with suppress_refused("AccessDenied", "ObjectLocked", "NoSuchVersion"):
+                put_document(self.stores.target, self._path, query, b"<Retention/>", {QUIET: "true"})
+        return copied
 
     def _run(self) -> Copied:
         if self.version.marker:
@@ -246,7 +258,9 @@ class Transfer:
             headers |= original_header(self.original)
             if self.has_lock:  # such a write may also have a retention that has ended
                 hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
-                headers.update(lock_headers(Lock(lock_in(response.headers).retention, hold)))
+                retention = lock_in(response.headers).retention
+                self._has_ended_retention = retention is None and self.retains_by_default
+                headers.update(lock_headers(Lock(_ENDED if self._has_ended_retention else retention, hold)))
         if self._stays_plain:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
             lost.append("server-side encryption of objects")

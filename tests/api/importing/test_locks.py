@@ -132,3 +132,22 @@ async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shor
                 assert LATE.encode() in new.call("GET", "/box/key", query={"retention": ""}).body()
 
         await in_thread(test)
+
+
+@pytest.mark.exhaustive
+@blocking
+def test_a_later_copy_of_an_unlocked_version_does_not_get_the_default_retention(source, target, old, new):
+    def set_default(document):
+        old.send("PUT", "/box", document.encode(), {"object-lock": ""}).body()
+
+    old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
+    set_default(strict := default("<Mode>COMPLIANCE</Mode><Days>9</Days>"))
+    run(source, target)
+    set_default("<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>")
+    put(old, "box", "free", b"x")
+    put(old, "box", "held", b"x", content_md5=md5(b"x"), **{HELD: "ON"})
+    put_parts(old, "box", "parts", b"x")
+    set_default(strict)
+    assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
+    assert list(content(new, "box")) == list(content(old, "box"))
+    assert not any("x-amz-object-lock-mode" in new.headers("HEAD", f"/box/{key}") for key in ("free", "held", "parts"))
