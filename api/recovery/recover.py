@@ -168,7 +168,9 @@ def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
     for one in (*options.member_dir, *options.new_drives):
         prepare_folder(folder, Path(one), plan=options.plan)
     if options.backup and is_file:
-        options = dataclasses.replace(options, backup=str(readable(Path(options.backup))))
+        file = readable(Path(options.backup))
+        owner = str(file.resolve()) if options.owner == options.backup else options.owner
+        options = dataclasses.replace(options, backup=str(file), owner=owner)
     elif options.backup and not is_remote(options.backup):
         require_access(Path(options.backup))
     key, root = readable(options.cluster_key_file), readable(options.credentials_file)

@@ -166,7 +166,7 @@ def lose_server(site, drives):
 def check_server(site, body, drives):
     site.wait_ok()
     assert site.http.s3("GET", "/files/k").body == body
-    nodes = [sorted(one.name for one in drive.folder.glob("*-?")) for drive in site.servers[0].drives]
+    nodes = [sorted(one.name for one in drive.folder.glob("[cm]*-?")) for drive in site.servers[0].drives]
     assert nodes == [[f"chunk-{n}", f"meta-{n}"][: 1 + (n <= 3)] for n in range(1, drives + 1)]
     assert all((drive.folder / "cluster.key").exists() for drive in site.servers[0].drives)
 
@@ -183,6 +183,25 @@ def test_a_server_starts_on_restored_folders_and_its_schedule_goes_on(drives):
     site.run("resume", "--yes")
     wait(lambda: len([*folder.glob("*/runs/*")]) == 2)
     site.wait_ok()
+
+
+@pytest.mark.simulated
+@pytest.mark.parametrize("drives", [1, 4])
+def test_a_server_goes_back_to_a_backup_of_its_metadata(drives):
+    (site := Site()).start(drives=drives)
+    body, file = site.put("k", MIB), site.new_drive("saved").folder / "metadata"
+    site.run("backup", "add", file)
+    site.http.s3("DELETE", "/files/k")
+    site.put("later")
+    with site.stopped(starts=False):
+        said = site.run("backup", "restore", file, "--server", site.folder, code=2)
+        said = site.run(*said.partition("run: trilith ")[2].split(), "--yes")
+        assert "trilith server " in said
+        site.run("resume", "--yes")
+        site.run("down")
+    site.launch(site.servers[0])
+    check_server(site, body, drives)
+    assert site.http.s3("GET", "/files/later").status == 404
 
 
 @mends("replicas", "the restore has not finished", "backup restore")

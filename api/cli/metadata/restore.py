@@ -95,6 +95,9 @@ def restore(
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
     if server and (hosts_first or any(value not in (None, ()) and value is not False for value in options.values())):
         raise click.UsageError("--server takes the layout from the folders, and `trilith server` has the other options")
+    if server and not is_destination(file) and Path(file).is_file():
+        where = shlex.join((directory, "--backup", file, "--from", file))
+        raise click.UsageError(f"this backup has only the metadata. To go back to it, run: trilith recover {where}")
     volumes = folders_for_restore((directory, *further)) if server else []
     first = directory_of(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
