@@ -5,12 +5,14 @@ acknowledged once the server has passed it to the present subscribers, if there 
 
 Subscribers also get each message that no stream acknowledges. So after such a message nothing is published until the
 server lists a stream for the subject, and that stream sends acknowledgements. That list cannot decide beforehand: it
-lacks the streams of other accounts and domains, and the user may have no permission for it.
+lacks the streams of other accounts and domains, and the user may have no permission for it. So one message is
+published every `RETRY_S` in any case.
 """
 
 import asyncio
 import base64
 import re
+import time
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -32,6 +34,8 @@ _FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... fo
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 _CREDENTIALS = re.compile(r"BEGIN NATS USER JWT-+\s+(\S+)\s.*\b(SU[A-Z2-7]{56})\b", re.DOTALL)
 _LOOKUP = "$JS.API.STREAM.NAMES"
+
+RETRY_S = 600.0  # chosen
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
@@ -61,10 +65,11 @@ class _Stream:
     """What the connections of a sender know of the subject's stream.
 
     `is_listed` is None until the first acknowledgement. A stream that is not listed is never taken for missing.
+    `missing_until` is a time of `time.monotonic`.
     """
 
     is_listed: bool | None = None
-    seems_missing: bool = False
+    missing_until: float = 0.0
 
 
 class _Connection:
@@ -125,12 +130,12 @@ class _Connection:
         known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # before our own timeout, which knows no reason
         advice = "add it to a stream, or add ?jetstream=off to the URL to reach only the present subscribers"
         missing = f"no stream of JetStream takes the subject {subject}; {advice}"
-        if known.seems_missing:
+        if time.monotonic() < known.missing_until:
             if not (name := await self._listed_stream(wait_s)):
                 raise BrokerError(missing)
             if await self._is_silent(name):
                 raise BrokerError(f"the stream {name} has no_ack; turn that off, or add ?jetstream=off to the URL")
-        known.seems_missing = False
+        known.missing_until = 0.0
         try:
             headers = {"Nats-Msg-Id": unique, "id": message.id}
             await self._client.jetstream(timeout=wait_s).publish(subject, message.body, headers=headers)
@@ -139,7 +144,7 @@ class _Connection:
         except TimeoutError:  # the server reports a missing permission apart from the request
             is_refused = f'publish to "{subject.lower()}"' in str(self._error).lower()
             if known.is_listed is not False and not is_refused and await self._responds():
-                known.seems_missing = True
+                known.missing_until = time.monotonic() + RETRY_S
             cause = self._error if is_refused else f"if the subject has none, {advice}"
             raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
         if known.is_listed is None:

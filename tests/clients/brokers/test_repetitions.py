@@ -1,6 +1,7 @@
 """A real broker has each event that counts as delivered, and not many times."""
 
 import json
+import time
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -9,7 +10,7 @@ import pytest
 import trio
 
 from api.events.senders import Message
-from api.events.senders.nats import connect
+from api.events.senders.nats import _Stream, connect
 from api.outbound.tls import tls_context
 from cluster.errors import Unavailable
 from tests.api.events.notifications.site import configuration, rule, running_site
@@ -173,3 +174,14 @@ async def test_a_full_queue_is_named_and_does_not_flood_the_other_queues(rabbit)
         found = await copies(rabbit, keys)
         assert min(found) >= 1
         assert sum(found) <= 12
+
+
+async def test_a_stream_that_nats_does_not_list_gets_the_events_after_a_pause(nats, monkeypatch):
+    async def unlisted(*_):
+        return ""
+
+    monkeypatch.setattr("api.events.senders.nats._Connection._listed_stream", unlisted)
+    monkeypatch.setattr("api.events.senders.nats._Stream", lambda: _Stream(None, time.monotonic() + 2))
+    async with notifying(nats, one=nats.url) as site:
+        keys = await write(site, "k", 1)
+        await until(partial(copies, nats, keys), lambda found: found == [1])
