@@ -2,6 +2,7 @@
 
 import math
 import os
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
@@ -12,7 +13,7 @@ from api.cli.importing.printing import end_with, print_plan, printed_progress
 from api.cli.importing.s3_command import jobs_option
 from api.cli.options import plan_option, reaches_cluster
 from api.cli.output import say
-from api.client.endpoint import Access, find
+from api.client.endpoint import Access, existing_directory, find
 from api.client.ports import find_operator
 from api.client.progress import shown
 from api.importing.report import Report
@@ -69,13 +70,14 @@ def minio(
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
     options = Options(jobs=jobs, tags=tags)
     if plan:
-        planned = plan_import(source_of(volume), cluster := _maybe_find(directory, endpoint), buckets, options)
+        cluster, reason = _maybe_find(directory, endpoint)
+        planned = plan_import(source_of(volume), cluster, buckets, options)
         if cluster is None and not buckets and not no_users:
-            say("no running cluster is found, so this is the plan for `trilith server` on these folders")
+            say(f"{reason}, so this is the plan for `trilith server` on these folders")
             _end_with_takeover(volume, given, planned, as_json=as_json)
             return
         if cluster is None:
-            say("no running cluster is found, so this plan is for an empty one, and does not check the free space")
+            say(f"{reason}, so this plan is for an empty one, and does not check the free space")
         _end_with_plan(volume, survey(volume, buckets, users=False), planned, users=not no_users, as_json=as_json)
         return
     access, operator = find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint)
@@ -101,14 +103,17 @@ def _expanded(words: tuple[str, ...]) -> list[Path]:
     return [Path(name).absolute() for name in names]
 
 
-def _maybe_find(directory: str | None, endpoint: str | None) -> Access | None:
-    """The cluster for a plan; None if no option names one and none is found."""
+def _maybe_find(directory: str | None, endpoint: str | None) -> tuple[Access | None, str]:
+    """The cluster for a plan. If no option names one and none is found: None, and the reason."""
     try:
-        return find(directory, endpoint)
+        return find(directory, endpoint), ""
     except (Refused, Unavailable):
         if directory or endpoint:
             raise
-    return None
+    with suppress(Refused):
+        if has_cluster(folder := existing_directory(None)):
+            return None, f"the cluster in {shown(str(folder))} does not run"
+    return None, "no running cluster is found"
 
 
 def _name_config(volume: Volume) -> list[str]:

@@ -44,6 +44,6 @@ def apply_settings(folder: Path, file: Path) -> None:
             edit_config(str(folder), change, source=file)
             write_file(applied, text, 0o600)
         except OSError as error:
-            advice = "Make it writable, or start without --settings to serve with the stored settings"
+            advice = "Make room on that drive, or return to the former settings, with which this host starts"
             message = f"the settings in {file} cannot be stored in {folder}: {error.strerror}. {advice}"
             raise Unavailable("NotStored", message) from error

@@ -10,6 +10,7 @@ from api.client.s3 import S3Client
 from api.importing.batches import send_batch
 from api.minio.drives.files import state_of_files
 from cluster.errors import Refused
+from cluster.local.create import Shape, create
 from tests.minio_volumes.importing import with_target
 from tests.minio_volumes.plain_files import BUCKETS, IMPOSSIBLE, write_plain_files
 from tests.minio_volumes.volumes import VARIABLES, facts_in, flip, unpack
@@ -135,6 +136,10 @@ def test_a_plan_needs_no_cluster(tmp_path, monkeypatch):
     done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES)
     assert done.exit_code == 0, done.output
     assert "locked: 3 objects to copy" in done.output
+    assert "no running cluster is found, so" in done.output
+    create(tmp_path / "stopped", Shape())
+    done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES | {"TRILITH_DIR": "stopped"})
+    assert "stopped does not run, so this is the plan for `trilith server`" in done.output
 
 
 @pytest.mark.exhaustive
