@@ -21,6 +21,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import address_of, connected_hosts, entered
 from cluster.errors import Unavailable
 from cluster.identity import self_signed
+from cluster.local.supervisor import live_config
 from cluster.ports import free_ports
 from cluster.process import read_pid
 
@@ -104,11 +105,15 @@ def trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalClust
 
 def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:
     def roles() -> dict[str, Servers]:
-        files = [file for host in hosts for file in host.config.path(host.config.run).glob("*.pid")]
-        return {
+        configs = (live_config(host.folder) for host in hosts)  # a server on several drives runs from a work folder
+        files = [file for config in configs for file in config.path(config.run).glob("*.pid")]
+        found = {
             role: Servers.with_children([read_pid(file) for file in files if file.name.startswith(prefixes)])
             for role, prefixes in ROLES.items()
         }
+        if missing := [role for role, servers in found.items() if not servers.pids]:
+            raise Unavailable("BenchmarkFailed", f"the CPU time of the role {missing[0]!r} cannot be measured")
+        return found
 
     return Store("Trilith", access, roles)
 
