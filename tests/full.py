@@ -11,11 +11,13 @@ import argparse
 import fcntl
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 from pytest import ExitCode  # noqa: PT013
@@ -65,6 +67,15 @@ class Results:
             yield f"{part:12}{self.state(part):20}{', '.join(counts + minutes)}".rstrip()
 
 
+def interrupt(process):
+    """Act as Ctrl-C does, which reaches pytest, its workers and this process."""
+    workers = Path(f"/proc/{process.pid}/task/{process.pid}/children")
+    with suppress(OSError):
+        for pid in (*map(int, workers.read_text().split()), process.pid):
+            os.kill(pid, signal.SIGINT)
+    raise KeyboardInterrupt
+
+
 def run(parts, results, commit, workers, options):
     """Run what is left of these parts, in one queue."""
     parts = [part for part in parts if results.state(part) != PASSED]
@@ -77,6 +88,8 @@ def run(parts, results, commit, workers, options):
     line = [sys.executable, "-m", "pytest", f"-n{workers}", "--durations=20", *options]
     line += [*(f"--part={part}" for part in parts), f"--results={results.file}", f"--commit={commit or ''}"]
     process = subprocess.Popen(line)
+    for number in (signal.SIGTERM, signal.SIGHUP):  # only after SIGINT do fixtures end their clusters and engines
+        signal.signal(number, lambda *_: interrupt(process))
     try:
         has_ended = process.wait() in (ExitCode.OK, ExitCode.TESTS_FAILED, ExitCode.NO_TESTS_COLLECTED)
     finally:

@@ -9,6 +9,8 @@ seed determines everything.
 Checked at each step: one leader per term; equal (index, term) means equal entry and equal predecessor; no two entries
 are committed at one index; a leader has all earlier commits; commits come once and in order; reads see all that was
 acknowledged before they started. At the end, without faults: one leader, equal logs, and all acknowledged entries.
+
+`chaos.sim` runs whole members. This simulation has only the cores, so it is quick enough to check every step.
 """
 
 import heapq

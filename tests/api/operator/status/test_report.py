@@ -10,10 +10,10 @@ import trio
 
 from api.cli.commands import SECTIONS
 from api.cli.local.status import _print_status
-from api.operator.schema import StatusFacts
+from api.operator.schema import ChunkdFacts, HostFacts, StatusFacts
 from api.operator.status import report
 from api.operator.status.report import FAILING_S, STALLED_S, Report
-from tests.api.cli.status_facts import status_of
+from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.operator.status.watched import parse_command
 
 
@@ -55,6 +55,16 @@ def test_each_command_in_a_subject_exists():
     assert {"trilith disk replace 1 --dir data", "trilith level --raise --dir data", "trilith down"} <= commands
     for command in commands:
         parse_command(command.replace("class set 1", "class set GLACIER"))
+
+
+def test_the_command_explains_a_scrub_and_a_count_of_disks_without_a_leader(capsys):
+    scrub = {"scrub_percent": 40.0, "scrub_seconds_left": 7200}
+    facts = status_of([], [facts_of(ChunkdFacts, name="chunk-1", up=True, state="ok", **scrub)])
+    hosts = [facts_of(HostFacts, name=name, state="up", members=[], disks=[], services=[]) for name in "ab"]
+    _print_status(msgspec.structs.replace(facts, hosts=hosts), [], in_full=True)
+    said = capsys.readouterr().out
+    assert "1 of 1 disk; other hosts may have further disks\n" in said
+    assert "scrub 40 % done, ends in 2 h" in said
 
 
 def test_the_command_shows_the_sentences_of_an_api_process_without_findings(capsys):
