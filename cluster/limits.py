@@ -18,7 +18,8 @@ CHUNK_BYTES = 8 * MIB
 
 LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
 """A database above this size and above a quarter of a member's memory takes only contents of up to this many bytes.
-Such a content needs no more room than the rows of a chunk."""
+Such a content needs no more room than the rows of a chunk. This needs no feature level, because each release reads
+chunks of any size, and `limits.inline_bytes` may differ between hosts too."""
 
 MAP_BYTES_MIN = 1024 * GIB
 """The LMDB map of a member on a small drive, unless `Limits.map_bytes` is set."""
