@@ -19,7 +19,7 @@ from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.harness.local_cluster import LocalCluster
 
 CLIENTS = 64
-"""The usual number: more do not raise the throughput (`docs/internals/benchmarks.md`)."""
+"""The usual number: more do not raise the throughput (measured)."""
 
 FACTOR = 10
 
