@@ -41,33 +41,38 @@ async def trace(
         return
     last: Reference | None = None
     found: set[Place] = set()
+    unreferenced = {*places}
 
-    def take(reference: Reference) -> bool:
-        """Returns whether the reference has a searched chunk. An object may have many consecutive references."""
+    def take(reference: Reference) -> Reference | None:
+        """Returns the reference with only the searched chunks, if any. An object may have many consecutive ones."""
         nonlocal last, found
-        if hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places:
-            if last is not None and object_of(last) != object_of(reference):
-                on_object(last, found)
-                found = set()
-            last = reference
-            found |= hit
-        return bool(hit)
+        if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places):
+            return None
+        if last is not None and object_of(last) != object_of(reference):
+            on_object(last, found)
+            found = set()
+        last = reference
+        found |= hit
+        unreferenced.difference_update(hit)
+        return msgspec.structs.replace(reference, chunk_ids=tuple(chunk_id for _, chunk_id in hit))
 
     progress, bookmarks = progress or Meter(None), bookmarks or Bookmarks()
     stored = bookmarks.load("trace", _Traced)
     traced = stored if stored and places <= stored.places else _Traced(set())
-    traced.places, traced.hits = {*places}, [*filter(take, traced.hits)]
+    traced.places, traced.hits = {*places}, [*filter(None, map(take, traced.hits))]
     progress.start("references searched for affected objects", None)
     if traced.cursor is not None:
         async for page in meta.pages(ListReferences(traced.cursor), throttled):
             progress.add(len(page.references))
-            hits = [*filter(take, page.references)]
+            hits = [*filter(None, map(take, page.references))]
             if len(traced.hits) < _HITS_MAX:
                 traced.cursor = page.cursor
                 traced.hits += hits
                 bookmarks.note("trace", traced)
     if last is not None:
         on_object(last, found)
+    if traced is stored:  # during the interruption, a rename may have moved a reference before the cursor
+        await trace(meta, unreferenced, on_object, progress)
 
 
 def version_of(reference: Reference) -> str:

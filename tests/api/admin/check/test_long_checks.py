@@ -19,6 +19,7 @@ from api.admin.schema import CheckRequest
 from cluster.work_folder import FINDINGS_FILE, FolderFinding
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.queries.chunks import FindOrphans, ListChunks, ListReferences
 from tests.api.admin.local_admin import admin_of, chunk_of, compare, leave_on
 from tests.api.steward.local_steward import rows, stop_daemon, stored
@@ -88,6 +89,21 @@ async def test_the_search_for_affected_objects_continues(large, tmp_path, monkey
         if report := await run_check(large, tmp_path, queries_max=4, kinds=ListReferences):
             break
     assert [one.key for one in report.objects] == ["a", "f"]
+
+
+@pytest.mark.slow
+async def test_a_continued_search_finds_a_reference_that_has_moved_before_its_cursor(large, tmp_path, monkeypatch):
+    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_MAX", 1)
+    content = await large.content(await large.do.objects.find("bucket", "f", large.call()))
+    replica = large.disks.chunk_file(0, bytes.fromhex(await chunk_of(large, "f")))
+    replica.unlink()
+    assert await run_check(large, tmp_path, queries_max=4, kinds=ListReferences) is None
+    await large.put("a", content)
+    await until(replica.exists)
+    replica.unlink()
+    large.meta.state.do(DeleteObject("bucket", "f"))
+    report = await run_check(large, tmp_path)
+    assert (report.faulty, [one.key for one in report.objects]) == (1, ["a"])
 
 
 @pytest.mark.slow
