@@ -337,7 +337,7 @@ class ChunkServer:
             await doze(PROBE_S)
             self._threads.client_writes.append(began := time.monotonic())
             try:
-                await self._threads.read(self._store.probe)
+                await trio.to_thread.run_sync(self._store.probe, abandon_on_cancel=True)
             finally:
                 self._threads.client_writes.remove(began)
 

@@ -56,14 +56,18 @@ class ShortFlag:
     async def save(self) -> None:
         """Create or remove the file, if that is due and the disk takes writes."""
         async with self._saving:
-            if self._may_be_foreign:
+            if self._may_be_foreign or self._is_due:
                 self._may_be_foreign = False
                 found = await self._threads.read(self._version)
                 self._short.add((), dropped=found not in (None, self._known))
                 self._known = found
-            is_wanted = len(self._short) > 0 or self._short.awaits_count
-            if is_wanted != (self._known is not None) and self._health.state == "ok":
-                await self._threads.write(self._write, is_wanted)
+            if self._is_due:
+                await self._threads.write(self._write, self._known is None)
+
+    @property
+    def _is_due(self) -> bool:
+        is_wanted = len(self._short) > 0 or self._short.awaits_count
+        return is_wanted != (self._known is not None) and self._health.state == "ok"
 
     def _version(self) -> tuple[int, int] | None:
         with suppress(OSError):

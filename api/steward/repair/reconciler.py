@@ -425,7 +425,7 @@ class Reconciler:
         if has_other_work or self._unanswered or found.chunks <= scanner.SAMPLED_MAX or not _names_all(found):
             return False
         now = await self._recheck(found, disks)
-        if now.short or now.to_do:
+        if now.short or now.to_do or now.unanswered:
             return False
         await self._store_count(now, disks)
         return True
@@ -450,14 +450,14 @@ class Reconciler:
             self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, self._progress.now.checked)
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
-        self._unanswered = self._missed(found, running)
-        for name in self._unanswered:
-            note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
         if found.short and _names_all(found):
             if found.lost or space.under_replicated is not None:  # otherwise their replicas may be in flight
                 await self._report_count(found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
+        self._unanswered = self._missed(found, running)
+        for name in self._unanswered:
+            note_error(Unavailable("NoResponse", "the check of all replicas is incomplete"), name)
         await self._store_count(found, disks)
         self._triggers.note_finished()
         return found
@@ -494,6 +494,8 @@ class Reconciler:
         found = replace(found, lost=0, by_spare={}, names={}, missing=0, missing_bytes=0)
         for scheme, chunk_ids in batches(names):
             located = await self._replicas.locate(await read_rows(self._meta, scheme, chunk_ids))
+            assumed = (file.there - file.confirmed for one in located for file in one.files)
+            found.unanswered = sorted({*found.unanswered}.union(*assumed))
             for one, plan in self._replicas.plan(located, disks):
                 add_plan(found, one, plan, disks.absent, len(names))
         return found

@@ -11,6 +11,7 @@ from api.steward.repair.reconciler import Reconciler
 from api.workers.count_period import routine_pause_s
 from api.workers.worker import run_workers
 from chunkd.protocol.client import ChunkClient
+from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.commands.steward import ReportRepair, ReportSlices
 from metaraft.protocol.model import RepairProgress
@@ -116,3 +117,24 @@ async def test_one_short_chunk_costs_no_further_pass(tmp_path, monkeypatch):
         assert [one.step for one in scans] == ["counting"]
         assert (done.made, done.left, {*replicas(o).values()}) == (1, 0, {3})
         assert o.meta.state.ask(GetSpace()).space.under_replicated is None
+
+
+@pytest.mark.slow
+async def test_a_short_chunk_is_not_taken_for_whole_when_its_daemon_stops_answering(tmp_path, monkeypatch):
+    have, restore = ChunkClient.have, Reconciler._restore_found
+
+    async def refuse(node, *ids, **at):
+        if node.name == "n2":
+            raise Unavailable("Overloaded", "not now")
+        return await have(node, *ids, **at)
+
+    def restore_unanswered(*given):
+        monkeypatch.setattr(ChunkClient, "have", refuse)
+        return restore(*given)
+
+    monkeypatch.setattr(Reconciler, "_restore_found", restore_unanswered)
+    async with large(tmp_path, monkeypatch) as (o, nursery, run):
+        o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
+        nursery.start_soon(run)
+        found = await until(lambda: progress_of(o), lambda found: found and (found.unanswered or found.step == "done"))
+        assert (found.step, found.unanswered) == ("counting", ("n2",))

@@ -195,8 +195,11 @@ async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier
 
 
 @pytest.mark.slow
-async def test_a_running_daemon_finds_the_flag_of_a_writer_that_has_stopped(tmp_path, monkeypatch):
+@pytest.mark.parametrize("gets_report", [False, True])
+async def test_a_running_daemon_finds_the_flag_of_a_writer_that_has_stopped(tmp_path, monkeypatch, gets_report):
     async with repairing(tmp_path, monkeypatch) as (o, counts):
         await flag_disks(config := o.disks.config, PATIENCE_S)
+        for client in o.disks.clients * gets_report:
+            await client.note_short([bytes(32)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
         await until(lambda: counts)
         await until(lambda: not any((config.path(node.directory) / SHORT_NAME).exists() for node in config.chunkd))
