@@ -299,10 +299,13 @@ class Transfer:
         self._read_checksum(
             self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
         )
-        if self._checksum is not None:
-            for earlier in (source, f"{source} in ranges"):  # earlier releases began uploads without the checksum
+        # An earlier release or run may have begun an upload without the checksum, or without `_ENDED`.
+        for suffix in filter(
+            None, (self._checksum and self._checksum.algorithm, self.retains_by_default and "default")
+        ):
+            for earlier in (source, f"{source} in ranges"):
                 self._abort(earlier)
-            source += f" {self._checksum.algorithm}"
+            source += f" {suffix}"
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
         ranges = self._ranges()
         if not _IN_PARTS.fullmatch(self.version.etag):  # too large for one request here, but not at the source
