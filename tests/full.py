@@ -89,7 +89,8 @@ def run(parts, results, commit, workers, options):
     line += [*(f"--part={part}" for part in parts), f"--results={results.file}", f"--commit={commit or ''}"]
     process = subprocess.Popen(line)
     for number in (signal.SIGTERM, signal.SIGHUP):  # only after SIGINT do fixtures end their clusters and engines
-        signal.signal(number, lambda *_: interrupt(process))
+        if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
+            signal.signal(number, lambda *_: interrupt(process))
     try:
         has_ended = process.wait() in (ExitCode.OK, ExitCode.TESTS_FAILED, ExitCode.NO_TESTS_COLLECTED)
     finally:

@@ -31,6 +31,7 @@ from api.client.progress import shown
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from api.minio.server.folders import folders_for_restore
+from api.minio.server.ranges import expand_ranges
 from cluster.config import Config, Identity
 from cluster.exit_codes import CommandExit
 from cluster.local.create import require_utf8_path
@@ -96,7 +97,8 @@ def restore(
     if server and (hosts_first or any(value not in (None, ()) and value is not False for value in options.values())):
         raise click.UsageError("--server takes the layout from the folders, and `trilith server` has the other options")
     if server and not is_destination(file) and Path(file).is_file():
-        where = shlex.join((directory, "--backup", file, "--from", file))
+        key = [f"--cluster-key-file={cluster_key_file}"] if cluster_key_file else []
+        where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
         raise click.UsageError(f"this backup has only the metadata. To go back to it, run: trilith recover {where}")
     volumes = folders_for_restore((directory, *further)) if server else []
     first = directory_of(str(volumes[0]) if server else directory)
