@@ -164,7 +164,7 @@ def test_a_growth_shows_no_problem_and_promises_no_protection_too_early():
     problems = {
         one["text"] for found, _ in readings for one in found if one["severity"] == "degraded" and not one["passing"]
     }
-    assert not problems
+    assert not problems, problems
     early = {line for found, lines in readings if "No drive may be lost yet" in str(found) for line in lines}
     assert {line for line in early if line.startswith("survives")} == {
         "survives the loss of any one of four drives, once the work in progress has ended"

@@ -135,8 +135,8 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
     elif not member.up:
         force = ["--force"] * (survey.space is None)  # the command otherwise refuses while there is no quorum
         text = f"{name} does not respond{member.error and ': '}{member.error}"
-        passing = is_learner or member.host in survey.restarting  # a new member is listed before its process starts
-        add(text, "process", "restart", name, *force, passing=passing, is_effect=is_learner)
+        passing = member.joining or member.host in survey.restarting  # a new member is listed before its process starts
+        add(text, "process", "restart", name, *force, passing=passing, is_effect=member.joining)
     elif member.drive_fault:
         add(f"{name}: {member.shortage}", cause=Cause(name, [name]))
     elif member.refusal:
