@@ -31,8 +31,8 @@ OBJECTS = PLAIN | {ENCRYPTED: contents(1)[ENCRYPTED]}
 
 FAULTS = ("flipped", "zeroed", "cut", "deleted")
 CASES = (
-    pytest.param(1, FAULTS, id="1-in turn", marks=pytest.mark.simulated),
-    pytest.param(4, FAULTS, id="4-in turn", marks=pytest.mark.long),  # a seed would keep gigabytes of deleted files
+    pytest.param(1, FAULTS, id="1-in turn", marks=pytest.mark.long),  # a crash of LMDB would end a whole simulation
+    pytest.param(4, FAULTS, id="4-in turn", marks=pytest.mark.long),
     *(pytest.param(count, [one], id=f"{count}-{one}", marks=pytest.mark.soak) for count in (1, 4) for one in FAULTS),
 )
 """The number of folders, and the faults that its files get in turn. Four folders have similar files, so the check takes
