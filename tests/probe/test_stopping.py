@@ -165,6 +165,7 @@ def test_a_stop_wins_over_a_restart_that_a_client_has_asked_for(names):
 @pytest.mark.parametrize("others", ["off", "stopped"])
 def test_a_host_that_starts_without_a_quorum_stops_in_order(others):
     (site := Site()).start(hosts=3)
+    wait(lambda: site.servers[0].running.said.count("has ended, as requested") == 2)  # the members that have moved
     for server in site.servers:
         server.cut_power()
     for server in site.servers[: 1 if others == "off" else 3]:
