@@ -140,7 +140,6 @@ def _is_closed_pipe(error: Exception) -> bool:
 _WAYS_OUT = {
     "CursorExpired": "`--since start` begins with the oldest change that the feed has",
     "FeedOff": "`trilith bucket set NAME --feed` switches it on",
-    "KeyInUse": "`trilith rm` deletes an object, and with `--version-id` a version that `trilith ls --versions` shows",
     "NoSuchBucket": "`trilith ls` lists your buckets, and `trilith bucket add NAME` makes one",
     "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
 }

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.simulated
 
 def notes(server):
     found = wait(server.status, lambda found: found["state"] != "silent")
-    return "\n".join(one["text"] for one in found["findings"])
+    return "\n".join(line for one in found["findings"] for line in (one["text"], *one.get("details", ())))
 
 
 def shared(server):
@@ -91,9 +91,8 @@ def change_all_that_hosts_share(site, one, two, three, four):
     files = [site.file(*pair) for pair in zip(("chain.pem", "key.pem"), self_signed("s3.example.com"), strict=True)]
     assert f"not yet on {three.address}" in four.run("key", "rotate-root", "--revoke").stderr
     two.run("cluster-key", "rotate")
-    assert (
-        f"KeyInUse: {three.address} may still" in two.run("cluster-key", "remove", "--end-sessions", code=None).stderr
-    )
+    refusal = two.run("cluster-key", "remove", "--end-sessions", code=None).stderr
+    assert f"KeyInUse: {three.address} may still encrypt with a former key; start or remove it first\n" in refusal
     assert f"{three.address} has not received the present cluster key, root key" in notes(two)
     four.run("certificate", "set", *files)
     four.run("settings", "set", "s3.region=eu-west-1")

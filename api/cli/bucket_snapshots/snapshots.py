@@ -111,7 +111,13 @@ def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) 
     versions, more = 0, True
     with cluster.client() as client:
         while more:
-            done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
+            try:
+                done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
+            except Refused as error:
+                if error.code == "KeyInUse":  # the commands for the cluster key have this code too
+                    error.message += "; `trilith rm` deletes an object, and with `--version-id` a version that "
+                    error.message += "`trilith ls --versions` shows"
+                raise
             versions, more = versions + done.versions, done.more
     if as_json:
         print_json({"bucket": name, "key": key, "versions": versions})
