@@ -78,6 +78,11 @@ class RecoveryOptions:
     plan: bool
     new_drives: tuple[str, ...] = ()
 
+    @property
+    def goes_back(self) -> bool:
+        """Whether the backup file is chosen in place of the newest metadata."""
+        return self.backup is not None and self.owner == os.path.realpath(self.backup)
+
 
 @dataclass(frozen=True)
 class Server:
@@ -90,7 +95,8 @@ class Server:
 @dataclass(frozen=True)
 class Findings:
     """`state` is the rebuilt metadata, and `disks` has the folders to adopt by their ids. `secrets` is None if no
-    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known."""
+    cluster key opens the secrets in the `setup`. `has_root` says whether the root key is known. `goes_back` is as
+    in `RecoveryOptions`."""
 
     found: Remains
     state: Verified
@@ -105,6 +111,7 @@ class Findings:
     backup: str | None
     losses: Losses
     server: Server | None
+    goes_back: bool = False
 
     @property
     def missing_disks(self) -> list[OldDisk]:
@@ -225,6 +232,8 @@ def _begin(folder: Path, options: RecoveryOptions, review: Review) -> steps.Reco
         raise Refused(
             "NoDisk", f"give the old disks by --disk. If none is left, run `{command}`, with new disks by --disk"
         )
+    if options.goes_back and supervisor_pid(folder) is not None:
+        raise Refused("HasQuorum", f"the cluster in {folder} runs; to go back to the backup, stop it first")
     if found.config is not None:  # refuse a cluster that works before its database is read
         refuse_quorum(find_voters(found, found.config), found, "", force=True)
     key, root = (
@@ -272,7 +281,7 @@ def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, r
         voters = _verified_voters(found, sources, setup) if setup else None
         if setup and voters:
             refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
-        say("rebuilding the newest state")
+        say("rebuilding the state")
         secrets = setup.secrets(key) if setup else None
         root_name = stored_root_name(root, secrets)
         losses = newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
@@ -290,9 +299,10 @@ def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, r
         if volumes
         else None
     )
-    return Findings(
+    findings = Findings(
         found, state, disks, census, setup, secrets, voters, shape, key, bool(root_name), options.backup, losses, server
     )
+    return dataclasses.replace(findings, goes_back=options.goes_back)
 
 
 def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: Setup) -> Voters:

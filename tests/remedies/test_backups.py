@@ -193,10 +193,11 @@ def test_a_server_goes_back_to_a_backup_of_its_metadata(drives):
     site.run("backup", "add", file)
     site.http.s3("DELETE", "/files/k")
     site.put("later")
+    recover = site.run("backup", "restore", file, "--server", site.folder, code=2).partition("run: trilith ")[2].split()
+    assert "stop it first" in site.run(*recover, "--yes", code=1)
     with site.stopped(starts=False):
-        said = site.run("backup", "restore", file, "--server", site.folder, code=2)
-        said = site.run(*said.partition("run: trilith ")[2].split(), "--yes")
-        assert "trilith server " in said
+        said = site.run(*recover, "--yes")
+        assert ("trilith server " in said, "chosen" in said, "--from chooses" in said) == (True, True, False)
         site.run("resume", "--yes")
         site.run("down")
     site.launch(site.servers[0])

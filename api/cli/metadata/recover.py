@@ -190,6 +190,8 @@ def _source(one: MetadataSource, findings: Findings) -> dict[str, str]:
         note = f"not used; --from {one.cluster_id} chooses it"
     elif one.is_fork:
         note = "not used: it has another history than the others; --from and its path choose it"
+    elif findings.goes_back and one.kind == "backup":
+        note = "chosen"
     else:
         note = "damaged" if one.damage else ("the newest" if one.end == LogPosition(state.term, state.index) else "")
     path = findings.backup if one.kind == "backup" else one.path
@@ -234,7 +236,7 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
         "withdrawn key or a legal hold."
     )
     ahead = [one.path for one in own if one.kind != "member" and one.end.entry > state.index and not one.damage]
-    for path in ahead:
+    for path in () if findings.goes_back else ahead:
         yield f"{path} has changes that this state lacks, as after a return to an old image. --from chooses it."
     stopped = [one for one in own if one.mirror and not one.damage and one.mirror.stopped_cleanly()]
     if "member" in kinds and len(latest.assignments) != 1:

@@ -99,7 +99,8 @@ def restore(
     if server and not is_destination(file) and Path(file).is_file():
         key = [f"--cluster-key-file={cluster_key_file}"] if cluster_key_file else []
         where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
-        raise click.UsageError(f"this backup has only the metadata. To go back to it, run: trilith recover {where}")
+        advice = f"To go back to it, stop the server and run: trilith recover {where}"
+        raise click.UsageError(f"this backup has only the metadata. {advice}")
     volumes = folders_for_restore((directory, *further)) if server else []
     first = directory_of(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
