@@ -181,7 +181,10 @@ async def test_a_stream_that_nats_does_not_list_gets_the_events_after_a_pause(na
         return ""
 
     monkeypatch.setattr("api.events.senders.nats._Connection._listed_stream", unlisted)
-    monkeypatch.setattr("api.events.senders.nats._Stream", lambda: _Stream(None, time.monotonic() + 2))
+    known = _Stream()
+    monkeypatch.setattr("api.events.senders.nats._Stream", lambda: known)
     async with notifying(nats, one=nats.url) as site:
+        known.missing_until = time.monotonic() + 5  # as after a missed acknowledgement
         keys = await write(site, "k", 1)
+        await site.delivery(lambda one: "no stream of JetStream takes" in (one.get("error") or ""))
         await until(partial(copies, nats, keys), lambda found: found == [1])
