@@ -76,8 +76,7 @@ ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
 
 _SHARES_MAX = 4
-"""A transaction of several slices may take this many times as long as that of one slice, and its disk still counts as
-quick."""
+"""A commit of several slices counts as one sync for each slice, up to this number, when the disk's speed is judged."""
 
 _ALONE_FACTOR = 3
 """The transaction of the only voter stays open this many times as long, because its commits also cost thread hops."""
