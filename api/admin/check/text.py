@@ -47,6 +47,8 @@ def describe_report(report: Report, folder: str) -> Iterator[str]:
         yield Note(f"{name} did not respond: what it has is unknown")
     for what in report.unchecked:
         yield Note(f"not compared: {what}")
+    if not report.orphans_compared:
+        yield Note("not searched for: orphans, because the steward has just made or moved replicas, or is paused")
     if report.beyond:
         yield Note(
             f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores"

@@ -12,6 +12,7 @@ from api.admin.check.comparison import Affected, Comparison, Report
 from api.admin.check.lost import apply_deletion, plan_deletion
 from api.admin.check.orphans import INTERVALS, Orphans, Searched, find_old_orphans
 from api.admin.check.replicas import Fault, ReplicaCheck
+from api.admin.check.text import describe_report
 from api.data import layout
 from api.steward.orphans import HORIZONS
 from chunkd.protocol.chunk_format import DATA_OFFSET
@@ -186,6 +187,13 @@ async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
     await o.meta.commit(drop, deadline=trio.current_time() + 10)
     at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
     assert await old_orphans(o, node, at_once) == Orphans(node.name)
+
+
+def test_a_report_says_if_it_has_left_out_the_orphans():
+    lines = [*describe_report(Report(orphans_compared=False), "data")]
+    assert [line for line in lines if line not in describe_report(Report(), "data")] == [
+        "not searched for: orphans, because the steward has just made or moved replicas, or is paused"
+    ]
 
 
 async def with_excess_holder(o: LocalOperations) -> tuple[str, ChunkClient]:
