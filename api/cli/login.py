@@ -77,7 +77,7 @@ def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
         places = shown(", ".join(url.geturl() for url in plain))
         say(f"warning: later commands connect unencrypted to {places}, so others can read and change the responses")
         if not yes:
-            confirm("nothing was sent; use https://, or give --yes on a network that you trust")
+            confirm("nothing was sent; use https://", option="on a network that you trust, --yes")
 
 
 def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
@@ -97,7 +97,7 @@ def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
     else:
         say(f"The cluster has issued its own certificate. Its pin is\n  {offer.pin}")
         say("Continue only if `trilith certificate list` on a host shows the same pin.")
-        confirm("the certificate was not accepted; --pin accepts it without a question")
+        confirm("the certificate was not accepted", option="--pin")
     return offer.authority
 
 

@@ -51,16 +51,16 @@ class Skipped:
             sys.exit(CommandExit.INCOMPLETE)
 
 
-def confirm(otherwise: str = "nothing was changed") -> None:
+def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") -> None:
     """Ask the user to confirm what was printed.
 
-    Raises Refused (NotConfirmed) with the message `otherwise` if the user declines or no answer can be read. Close all
-    connections first, because the user may take a long time.
+    Raises Refused (NotConfirmed) if the user declines or no answer can be read. Its message has `otherwise`, and the
+    `option` that a script needs. Close all connections first, because the user may take a long time.
     """
     with contextlib.suppress(click.Abort):  # Ctrl-C, or no terminal
         if click.confirm("Continue?", err=True):
             return
-    raise Refused("NotConfirmed", otherwise)
+    raise Refused("NotConfirmed", f"{otherwise}; {option} goes on without this question")
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:

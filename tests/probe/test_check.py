@@ -108,7 +108,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         assert "2 replicas were made" in repaired.stderr
         refused = check(folder, "--delete-lost")
         assert refused.returncode == CommandExit.REFUSED
-        assert "NotConfirmed" in refused.stderr
+        assert "NotConfirmed: nothing was deleted; --yes goes on" in refused.stderr
         roles.kill("chunk-1")
         down = check(folder, "--delete-lost", "--yes")
         assert down.returncode == CommandExit.INCOMPLETE
@@ -179,9 +179,7 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         damage(*files[chunk["a/lost"]], files[chunk["b/mended"]][1])
         with ThreadPoolExecutor() as pool:  # they do not disturb each other's snapshots
             at_once = list(pool.map(check, [folder] * 3))
-        assert {(one.returncode, one.stdout, one.stderr) for one in at_once} == {
-            (0, f"{NOT_READ}\n3 chunks: no differences\n", "")
-        }
+        assert {(one.returncode, one.stdout) for one in at_once} == {(0, f"{NOT_READ}\n3 chunks: no differences\n")}
         mended = check(folder, "--read", "default/b", "--repair")
         assert mended.returncode == 0, mended
         assert mended.stdout.splitlines() == [

@@ -134,5 +134,5 @@ def _request_remotely(access: Access, name: str, request: DiskRequest, printer: 
     if not request.plan:
         planned.refuse_risk(accepted=request.lose_chunks if isinstance(request, DiskRemoval) else request.force)
         if not yes:
-            confirm("nothing was changed; --yes continues without a question")
+            confirm()
         report_outcome(post_slow(access, path, request, DiskOutcome, changes=True), request, printer.line)

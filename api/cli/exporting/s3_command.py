@@ -67,7 +67,7 @@ def s3(
             _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
                 raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
-            confirm("nothing was changed; --yes goes on without this question")
+            confirm()
         try:
             with printed_progress(importing.Options()) as printing:
                 export.run(printing.progress, printing.progress_s)

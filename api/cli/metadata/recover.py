@@ -102,7 +102,7 @@ def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
 
     def ask() -> None:
         if not yes:
-            confirm("nothing was changed; --yes goes on without this question")
+            confirm()
 
     options, folder, code = RecoveryOptions(**given), directory_of(directory), 0
     require_new_drives(folder, options.new_drives)
