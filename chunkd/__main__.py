@@ -26,8 +26,9 @@ from cluster.idle import allow_idling
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import keep_freed_memory, leaves, notify_ready, start_role, use_one_heap
+from cluster.process import keep_freed_memory, notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
+from cluster.tasks import leaves
 
 LISTED_S = 0.05
 """A start waits this long for the list of the chunks, so that a small disk reports their number at once (chosen)."""

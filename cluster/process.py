@@ -12,7 +12,7 @@ import contextlib
 import ctypes
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -63,15 +63,6 @@ def _restart_role() -> NoReturn:
     """End at once, as every role may. An exception could pass for a failure of the work that needs the module."""
     get_logger("process").warning("program_replaced", reason=REPLACED)
     os._exit(RoleExit.AGAIN)
-
-
-def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exceptions in a group and in groups within it; or the exception itself."""
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from leaves(inner)
-    else:
-        yield error
 
 
 def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:

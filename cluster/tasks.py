@@ -39,7 +39,7 @@ async def open_calls() -> AsyncIterator[trio.Nursery]:
     except BaseExceptionGroup as errors:
         if errors.split((TrilithError, trio.Cancelled))[1] is not None:
             raise
-        raise first_error(errors.subgroup(trio.Cancelled) or errors) from None
+        raise next(leaves(errors.subgroup(trio.Cancelled) or errors)) from None
 
 
 @contextmanager
@@ -60,9 +60,13 @@ def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
         thread.join()
 
 
-def first_error(error: BaseException) -> BaseException:
-    """The first exception in nested groups."""
-    return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """The exceptions in a group and in groups within it; or the exception itself."""
+    if isinstance(error, BaseExceptionGroup):
+        for inner in error.exceptions:
+            yield from leaves(inner)
+    else:
+        yield error
 
 
 def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:

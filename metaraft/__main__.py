@@ -25,8 +25,9 @@ from cluster.identity import load_identity
 from cluster.idle import allow_idling
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import leaves, notify_ready, start_role, use_one_heap
+from cluster.process import notify_ready, start_role, use_one_heap
 from cluster.rpc.catch_up import catch_up
+from cluster.tasks import leaves
 from cluster.work_folder import server_folders
 from metaraft.backup.restore import prepare_from
 from metaraft.mending.start import is_lone, mended_files, note_start, note_stop, request_mending

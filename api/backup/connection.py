@@ -10,7 +10,7 @@ import trio
 
 from api.admin.action import Admin, connected
 from cluster.config import Config
-from cluster.tasks import first_error
+from cluster.tasks import leaves
 from metaraft.protocol.client import MetaClient
 
 _CHUNKS_AT_ONCE = 24
@@ -45,7 +45,7 @@ class Connection:
         try:
             self.call(run)
         except ExceptionGroup as errors:
-            raise first_error(errors) from None
+            raise next(leaves(errors)) from None
         return [results[number] for number in range(len(results))]
 
 

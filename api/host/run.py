@@ -48,7 +48,8 @@ from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, rest_bytes, shortage
 from cluster.ports import EarlyPort, join_listen, parse_listen, reserved_ports
-from cluster.process import EXTRAS_VARIABLE, leaves
+from cluster.process import EXTRAS_VARIABLE
+from cluster.tasks import leaves
 from cluster.work_folder import is_work_folder
 
 

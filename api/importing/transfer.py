@@ -300,9 +300,8 @@ class Transfer:
             self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
         )
         # An earlier release or run may have begun an upload without the checksum, or without `_ENDED`.
-        for suffix in filter(
-            None, (self._checksum and self._checksum.algorithm, self.retains_by_default and "default")
-        ):
+        suffixes = [self._checksum.algorithm] if self._checksum else []
+        for suffix in suffixes + ["default"] * self.retains_by_default:
             for earlier in (source, f"{source} in ranges"):
                 self._abort(earlier)
             source += f" {suffix}"

@@ -30,7 +30,7 @@ from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
-from cluster.tasks import first_error, in_thread
+from cluster.tasks import in_thread, leaves
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import decode_backup_request
 from metaraft.snapshot.copier import Copier
@@ -133,7 +133,7 @@ class Backups:
         try:
             return await run_beside(report, create)
         except ExceptionGroup as errors:  # of the report
-            raise first_error(errors) from None
+            raise next(leaves(errors)) from None
 
     async def _send(
         self,

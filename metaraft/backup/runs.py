@@ -10,7 +10,7 @@ from functools import partial
 import trio
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.tasks import first_error
+from cluster.tasks import leaves
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import HOLD_MS, BackupProgress, BackupRecord, ReportBackup, StartBackup
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
@@ -116,7 +116,7 @@ async def record_run[T](
         try:
             result = await run_beside(partial(_renew, run, STALLED_S if full else math.inf), partial(work, run))
         except ExceptionGroup as errors:  # of the renewal
-            raise first_error(errors) from None
+            raise next(leaves(errors)) from None
         code = message = ""
     except TrilithError as error:
         code, message = error.code, error.message

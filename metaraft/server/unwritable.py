@@ -18,8 +18,8 @@ from cluster.identity import NodeIdentity, load_identity
 from cluster.idle import allow_idling
 from cluster.limits import KIB
 from cluster.log import get_logger
-from cluster.process import leaves, notify_ready
-from cluster.tasks import in_thread
+from cluster.process import notify_ready
+from cluster.tasks import in_thread, leaves
 from metaraft.journal.segments import ALLOCATE_BYTES, NEW, SUFFIX
 from metaraft.server.read_only import ReadOnlyMember
 from metaraft.storage.applier import DiskFailed, failing_disk

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cluster.disk import write_file
 from cluster.errors import Corrupt
-from cluster.process import leaves
+from cluster.tasks import leaves
 
 FILE = "condemned"
 

@@ -24,7 +24,7 @@ from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.create import DRAFT_NAME
 from cluster.local.restored import ASIDE, JOINING_FILE
-from cluster.process import leaves
+from cluster.tasks import leaves
 from cluster.twin_files import disks_below, has_format
 
 _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)

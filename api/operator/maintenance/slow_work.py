@@ -17,7 +17,7 @@ from api.native.errors import error_code, status_of
 from api.operator.adapter import NO_STORE, OperatorResponse, to_quart
 from api.operator.schema import LateError, LateFailure
 from cluster.errors import TrilithError, Unavailable
-from cluster.tasks import first_error
+from cluster.tasks import leaves
 
 SPACE_S = 10.0
 
@@ -49,7 +49,7 @@ class SlowWork:
                 nursery.start_soon(run.do, work)
                 yield pieces
         except ExceptionGroup as errors:  # the port decides by the type of the error
-            raise first_error(errors) from None
+            raise next(leaves(errors)) from None
         finally:
             self._running -= 1
         if run.error is not None:  # the client has it already; this brings it into the logs and the metrics
