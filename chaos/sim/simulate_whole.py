@@ -46,6 +46,9 @@ DISASTERS: dict[str, tuple[str, ...]] = {
 GROWTH = "growth"
 """A fault: the server starts on fewer drives, and gets the others while further faults go on."""
 
+REST = "rest"
+"""A fault after all others: the clients have left, the stewards rest on long leases, and then a host returns empty."""
+
 _NEED_FOUR_DRIVES = frozenset(
     {
         "damaged-page",
@@ -53,7 +56,8 @@ _NEED_FOUR_DRIVES = frozenset(
     }
 )
 
-CHOICES = {**{layout: (layout,) for layout in LAYOUTS}, GROWTH: (FOUR_DRIVES,), **FAULTS, **FEATURES, **DISASTERS}
+CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISASTERS
+CHOICES |= {GROWTH: (FOUR_DRIVES,), REST: (THREE_HOSTS,)}
 
 
 class Plan(NamedTuple):
@@ -101,6 +105,8 @@ class Request(msgspec.Struct, frozen=True):
         if GROWTH in self.choices or (not self.choices and layout == FOUR_DRIVES and rng.random() < 0.25):
             faults, features = ([one for one in names if one not in _NEED_FOUR_DRIVES] for names in (faults, features))
             faults.append(GROWTH)
+        if REST in self.choices or (not self.choices and layout == THREE_HOSTS and rng.random() < 0.25):
+            faults.append(REST)
         return Plan(layout, faults, features, disasters)
 
     @property

@@ -28,10 +28,11 @@ from chaos.sim.whole.transcript import Transcript, name_of
 from chunkd import upkeep
 from chunkd.store import packs
 from cluster.config import FILE_NAME, Config, dump, load
+from cluster.disk import write_file
 from cluster.errors import OutcomeUnknown
 from cluster.exit_codes import RoleExit
 from cluster.identity import operator_identity
-from cluster.limits import KIB, MIB
+from cluster.limits import KIB, MIB, Timings
 from cluster.local import create
 from cluster.log import quiet
 from cluster.tasks import open_tasks
@@ -86,6 +87,12 @@ class Server:
                 for left in self.processes():
                     WORLD.end(left)
             WORLD.sleep(RESTART_S)
+
+    def use_real_periods(self) -> None:
+        """Undo the short days and the short horizon from the next start on. With them a cluster is never idle."""
+        config, real = load(file := self.folder / FILE_NAME), Timings()
+        timings = changed(config.timings, horizon_s=real.horizon_s, lifecycle_day_s=real.lifecycle_day_s)
+        write_file(file, dump(changed(config, timings=timings)).encode())
 
     def cut_power(self) -> None:
         programs.cut_power(self.host)

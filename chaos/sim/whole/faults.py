@@ -17,11 +17,13 @@ from pathlib import Path
 from random import Random
 
 from api.extras import sizing
+from api.steward.lease import REST_AFTER_S, StewardLease
 from chaos.sim.campaign import FAULT
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace
+from chaos.sim.simulate_whole import REST
 from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_fork
 from chaos.sim.whole.kept_objects import KeptObjects
@@ -47,7 +49,7 @@ class Faults:
         self._rng = rng = Random(f"{cluster.seed} faults")
         self._weak = rng.choice(self._servers)
         self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
-        self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind != "cut-first-start"]
+        self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind not in ("cut-first-start", REST)]
         self._kept, self._votes = kept, Votes(cluster.transcript)
         self._copies: dict[str, dict[Drive, Path]] = {}  # by the kind of fault
         self._has_fork = False
@@ -253,6 +255,26 @@ class Faults:
         for server in self._rng.sample(servers, len(servers)):
             WORLD.sleep(self._seconds() if len(servers) < len(self._servers) else self._rng.random())
             boot(server.host)
+
+    def emptied_at_rest(self) -> None:
+        """Wait until all stewards rest. The others must then take over long before the lost one's lease ends."""
+        rest_ms, resting, until = StewardLease._rest_ms, set[StewardLease](), WORLD.now + 5 * REST_AFTER_S
+
+        def noting(lease: StewardLease) -> int | None:
+            (resting.add if (found := rest_ms(lease)) else resting.discard)(lease)
+            return found
+
+        replace(StewardLease, _rest_ms=noting)
+        for server in self._servers:
+            server.use_real_periods()
+            self.restart(server)
+        while len(resting) < len(self._servers) and WORLD.now < until:
+            WORLD.sleep(1)
+        if len(resting) == len(self._servers):
+            WORLD.sleep(self._seconds())
+            self._note("loss at rest", self._weak.host.name)
+            self._weak.is_damaged = False  # the cluster has healed since the other faults
+            self.emptied()
 
     def growth(self) -> None:
         """Give the server further drives, and restart it. Often cut the power while it takes them."""

@@ -52,7 +52,7 @@ from chaos.load.verdict import find_violations
 from chaos.sim import line_coverage
 from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, Plan, Request
+from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, REST, Plan, Request
 from chaos.sim.whole import disasters
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.faults import Faults
@@ -176,6 +176,10 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
         await _wait_healed(cluster, kept, faults)
     for _, check in clients:
         await check()
+    if REST in plan.faults:
+        await trio.to_thread.run_sync(faults.emptied_at_rest)
+        await _wait_healed(cluster, kept, faults)
+        await kept.check()
     for name in plan.disasters:
         await kept.store_last()
         await trio.to_thread.run_sync(getattr(disasters, name), cluster)

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import line_coverage
-from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS, Request, simulate
+from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, REST, THREE_HOSTS, Request, simulate
 from tests.parts import SIM_SEED
 from tests.polling import block_until
 
@@ -40,6 +40,14 @@ def test_three_hosts_survive_the_loss_of_all_power():
     ((_, result),) = simulate([request])
     assert not result.broken, result.describe(request)
     assert result.counts["fault: power cut of all hosts"]
+
+
+@pytest.mark.long
+def test_a_host_is_rebuilt_although_its_steward_had_a_long_lease():
+    request = Request(1001, seconds=1, choices=(REST,))
+    ((_, result),) = simulate([request])
+    assert not result.broken, result.describe(request)
+    assert result.counts["fault: loss at rest"]
 
 
 @pytest.mark.long
