@@ -258,7 +258,10 @@ class _Translator:
         if actions - wider:
             yield _statement("Allow", actions - wider, versioned, conditions)
         for action in sorted(wider & {"s3:DeleteObject", "s3:ListBucket"}):
-            self._result.lost.append(f"{action} in buckets with versions, unless you also allow {ON_VERSIONS[action]}")
+            self._result.lost.append(
+                f"{action} in buckets with versions, because in MinIO it includes {ON_VERSIONS[action]}. If you "
+                f"accept that, allow both here, or allow {action} in MinIO after the last export"
+            )
         if current := wider - {"s3:DeleteObject", "s3:ListBucket"}:
             yield _statement("Allow", current, versioned, _with_version(conditions, "StringEquals"))
 

@@ -453,3 +453,15 @@ def test_nobody_may_do_more_in_minio_and_who_may_do_less_is_named(top, stack, re
     assert "deep: in the policy: s3:ListBucket" in named
     assert not any(name in named for name in ("simple", "whole", "objects", "home", "narrow"))
     assert not any(changes_of(site.export(target, code=8)).values())
+
+
+def test_a_public_bucket_with_versions_arrives_without_its_listing_and_the_export_says_how_to_go_on(top, stack):
+    site, target = started(stack, top / "data", {}), minio(stack, top / "target")
+    put(site.store, "/docs")
+    configure(site.store, "docs", "versioning", "VersioningConfiguration", "<Status>Enabled</Status>")
+    put(site.store, "/docs/page", b"page")
+    site.trilith("bucket", "set", "docs", "--access", "public-read")
+    done = subprocess.run(**site.line(target.url), capture_output=True, check=False)
+    assert done.returncode == 8
+    assert "allow s3:ListBucket in MinIO after the last export\nall objects have arrived; you can" in done.stdout
+    assert [target._replace(key=None).send("GET", path).status for path in ("/docs/page", "/docs")] == [200, 403]

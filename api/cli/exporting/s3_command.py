@@ -147,3 +147,5 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     print_names("not replaced:", report.conflicts)
     if export.is_equal:
         click.echo("the export is complete")
+    elif report.is_complete and not count.surplus:
+        click.echo("all objects have arrived; you can switch if you accept what is left out")
