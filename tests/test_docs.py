@@ -11,6 +11,7 @@ import pytest
 from api.cli.monitoring.commands import ALERTS
 from cluster.config import Config
 from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
+from metaraft.rows.schema import LEVEL
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
@@ -27,6 +28,10 @@ def anchors(page: Path) -> set[str]:
     """The anchors of a page: its headings as GitHub writes them in URLs."""
     headings = _HEADING.findall(page.read_text(encoding="utf-8"))
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_the_upgrade_ends_at_the_highest_level():
+    assert f"\ntrilith level --raise {LEVEL}\n" in (ROOT / "docs" / "upgrade.md").read_text(encoding="utf-8")
 
 
 def broken_links(page: Path) -> Iterator[str]:

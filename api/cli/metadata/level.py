@@ -1,13 +1,14 @@
 """`trilith level`: shows and raises the feature level."""
 
 import re
+from collections.abc import Sequence
 
 import click
 import trio
 
 from api.admin.session import operate_members
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import print_json
+from api.cli.output import print_json, say
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient
@@ -47,7 +48,9 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
             return now, members
         target = wanted or now + 1
         for step in range(min(now + 1, target), target + 1):
-            await raise_to(operator.client, step)
+            await raise_to(operator.client, step, members)
+        if target <= now:
+            say(f"nothing was changed, because the cluster has level {now} already")
         return max(now, target), members
 
     now, members = operate_members(config_of(directory), act)
@@ -55,19 +58,30 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
         print_json({"level": now, "members": [{"name": one.name, "version": one.version or None} for one in members]})
         return
     click.echo(f"level {now}")
-    versions = (__version__, *(member.version for member in members))
-    newest = max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
+    newest = _newest(members)
     for member in members:
         older = "" if member.version in ("", newest) else f"  older than {newest}"
         click.echo(f"  {member.name:<12} {member.version or 'does not respond'}{older}")
+    if now < LEVEL:
+        say(f"when all hosts run {__version__}, turn on its features: trilith level --raise {LEVEL}")
 
 
-async def raise_to(client: MetaClient, level: int) -> None:
-    """Raise the level by one, to `level`. Raises Refused (UnknownLevel), Unavailable, OutcomeUnknown."""
+def _newest(members: Sequence[Member]) -> str:
+    versions = (__version__, *(member.version for member in members))
+    return max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
+
+
+async def raise_to(client: MetaClient, level: int, members: Sequence[Member] = ()) -> None:
+    """Raise the level by one, to `level`. Raises Refused (UnknownLevel), which names those of the `members` that are
+    down or old; Unavailable, OutcomeUnknown."""
     try:
         await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_S)
     except Refused as error:
-        if error.code != "UnknownLevel" or level <= LEVEL:
+        if error.code != "UnknownLevel":
+            raise
+        if level <= LEVEL:
+            for one in (one for one in members if one.version != _newest(members)):
+                error.message += f"; {one.name} {f'runs {one.version}' if one.version else 'does not respond'}"
             raise
         message = f"level {LEVEL} is the highest of this release, so there is no level {level} to raise the cluster to"
         raise Refused(error.code, message) from error

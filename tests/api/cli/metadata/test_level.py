@@ -3,13 +3,14 @@
 import contextlib
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
 from api.cli.metadata.level import raise_to
-from cluster.errors import OutcomeUnknown
+from cluster.errors import OutcomeUnknown, Refused
 from cluster.identity import OPERATOR_NAME
 from cluster.local.create import Shape, create
 from cluster.local.restored import RESTORED_FILE
@@ -20,6 +21,7 @@ from metaraft.rows.schema import LEVEL
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership, store_directory
 from tests.metaraft.cluster import cluster_folder, identity, members_of
+from trilith import __version__
 
 
 class Unsure(MetaClient):
@@ -40,11 +42,24 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
                 await raise_to(unsure, LEVEL)
             command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", config.base]
             for named in ([str(LEVEL)], []):
-                done = await trio.run_process([*command, "--raise", *named], check=False, capture_stdout=True)
+                options = {"check": False, "capture_stdout": True, "capture_stderr": True}
+                done = await trio.run_process([*command, "--raise", *named], **options)
+                assert (b"nothing was changed" in done.stderr) == bool(named)
                 assert done.stdout.startswith(f"level {LEVEL}\n".encode()) == bool(named)
                 assert done.returncode == (0 if named else 1)  # no program knows the next one
             assert {status.level for status in await client.status()} == {LEVEL}
             nursery.cancel_scope.cancel()
+
+
+async def test_a_refusal_names_the_members_that_are_old_or_down():
+    async def commit(*_, **__):
+        raise Refused("UnknownLevel", "unknown")
+
+    versions = {"meta-1": __version__, "meta-2": "0.3.0", "meta-3": ""}
+    members = [SimpleNamespace(name=name, version=version) for name, version in versions.items()]
+    with pytest.raises(Refused) as refused:
+        await raise_to(SimpleNamespace(commit=commit), LEVEL, members)
+    assert refused.value.message == "unknown; meta-2 runs 0.3.0; meta-3 does not respond"
 
 
 @pytest.mark.probe
