@@ -114,6 +114,8 @@ def refuse_unfinished_takeover(config: Config) -> None:
         return
     outer = outer_folder(Path(config.home))
     state = f"`trilith server {outer}`, with MinIO's further folders and its variables, continues it"
+    if os.path.exists(outer / JOURNAL_FILE):
+        state += f". Keep {INNER_NAME}, which has the only copy of the moved objects"
     if is_supervised(Path(config.base)):
         with suppress(OSError):
             state = (config.path(config.run) / STARTING_FILE).read_text() or state

@@ -106,6 +106,7 @@ def test_a_move_survives_a_kill_and_leaves_only_the_settings_of_minio(folder, la
             kill_all(first.process.pid)
     plan = CliRunner().invoke(main, ["import", "minio", str(drive), "--plan"], env=VARIABLES)
     assert "it continues a move that is not finished" in plan.output
+    assert "Keep .trilith, which has the only copy" in output("ls", "--dir", drive)
     with Service(TRILITH, drives, VARIABLES) as second:
         assert_served(
             second.ready(),

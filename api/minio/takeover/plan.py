@@ -78,7 +78,8 @@ class Space:
     def __str__(self) -> str:
         names = ", ".join(str(outer_folder(one)) for one in self.folders)
         needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
-        return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}"
+        lack = "" if self.fits else f", so {human_bytes(self.needed + self.reserve - self.free)} are missing"
+        return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}{lack}"
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
@@ -163,7 +164,7 @@ class TakeoverPlan:
         """A sentence with advice if the data does not fit, or else the empty string."""
         if not (short := "; ".join(str(one) for one in self.spaces() if not one.fits)):
             return ""
-        elsewhere = "enlarge the volume, or start Trilith on other drives and run `trilith import minio FOLDER...`"
+        elsewhere = "free or add space, or start Trilith on other drives and run `trilith import minio FOLDER...`"
         size, key = self.findings.survey.largest_key
         if self.moves:
             why = f"The data may grow, and the largest key ({shown(key)}, {human_bytes(size)}) exists twice for a while"

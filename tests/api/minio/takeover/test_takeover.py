@@ -88,7 +88,7 @@ def test_a_refused_plan_writes_nothing(volume, monkeypatch):
     assert "key of-root: it belongs to old-root; if that is" in volume.start(1, MINIO_ROOT_USER="mistyped")
     usage = shutil.disk_usage("/")._replace(total=2**30, free=270 * 2**20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    assert "NoRoom" in volume.start(1)
+    assert re.search(r"NoRoom: .* MiB are missing", volume.start(1))
     assert not volume.inner.exists()
 
 
