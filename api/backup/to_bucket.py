@@ -29,6 +29,8 @@ from api.data.chunk_rows import QUERIED_MAX
 from api.data.coding.placement import not_carried
 from api.data.readability import Readability
 from api.http.version_ids import id_of
+from api.operations.lifecycle.rules import Rules
+from api.operations.lifecycle.stored import decode
 from api.operations.permissions.links import LINK_SETTINGS
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
@@ -40,6 +42,7 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, Coded, Replicated, Which
 from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
 from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
 from metaraft.protocol.results import ObjectDone
 from metaraft.rows.lookups import rows_below
@@ -102,6 +105,7 @@ def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrit
         began = _first_revision(record, cluster.call(cluster.admin.space).revision)
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
             done = saved.take_all(keys, _Keys(cluster, saved, writer, name.bucket, bucket, overwrite, began).take)
+        may_expire = bool(bucket.lifecycle and done.restored) and _has_rule(cluster, into, name.key)
     if not done.failed:
         with suppress(OSError):
             record.unlink()
@@ -111,9 +115,16 @@ def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrit
         notes.append(f"{into} has no versioning, and takes only current versions")
     elif done.left_out:
         notes.append("a former version cannot go below a later one; a new bucket gets all versions in their order")
-    if bucket.lifecycle and done.restored:
+    if may_expire:
         notes.append(f"the lifecycle rules of {into} count from the former dates, and may delete the objects again")
     return replace(done, notes=notes)
+
+
+def _has_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
+    """Whether an enabled lifecycle rule may act on a key with this prefix."""
+    found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
+    covered = () if found is None else Rules(found, day_ms=1).version_prefixes
+    return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
 
 
 def _first_revision(record: Path, present: int) -> int:

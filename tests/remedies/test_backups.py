@@ -249,6 +249,14 @@ def test_a_server_that_is_restored_onto_more_drives_survives_the_loss_of_one(dri
 
 
 @pytest.mark.simulated
+def test_the_trial_of_a_coded_backup_gets_the_disks_that_it_needs():
+    body, saved, restore = lose_server(site := Site(), 4)
+    assert "fewer disks" not in site.run("backup", "restore", saved, site.folder, *restore[-2:], "--port=9000")
+    assert len([*site.folder.glob("chunk-?")]) == 4
+    assert site.http.s3("GET", "/files/k").body == body
+
+
+@pytest.mark.simulated
 @pytest.mark.parametrize("in_removal", [False, True])
 def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
     (site := Site()).start()

@@ -9,7 +9,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -77,7 +77,8 @@ class RestoredContent(NamedTuple):
 
 @dataclass(frozen=True)
 class FullRestore:
-    """The options of one restore from `source` into `folder`."""
+    """The options of one restore from `source` into `folder`. If the user has not chosen the disks, `fits_disks` adds
+    those that the backup's default coding needs."""
 
     source: str
     folder: Path
@@ -89,6 +90,7 @@ class FullRestore:
     lose_chunks: bool
     lose_encrypted: bool
     hosts_first: bool
+    fits_disks: bool
     observer: Observer
 
     @contextmanager
@@ -165,13 +167,18 @@ class FullRestore:
                 note_restoring(self.folder, destination.name)
                 facts = Restored(msgspec.convert(found.snapshot, Snapshot, from_attributes=True), (), run.name)
                 origin = Origin(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
-                made = create(self.folder, self.shape, origin)
+                made = create(self.folder, self._shape_for(origin), origin)
                 if self.shape.is_server and len(made.chunkd) > 1:
                     note_automatic(made, len(made.api))
                 if origin.setup is not None and origin.setup.is_server and not self.shape.address:
                     self._note_former_size(made, len(origin.setup.config.chunkd), run)
         say_lost_keys([key for key in found.access_keys if not key.opens])
         self.observer.note(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
+
+    def _shape_for(self, origin: Origin) -> Shape:
+        if not self.fits_disks or origin.setup is None or "+" not in (coded := origin.setup.config.coded):
+            return self.shape
+        return replace(self.shape, chunkds=max(self.shape.chunkds, parse_scheme(coded).disks))
 
     def _note_former_size(self, made: Config, former_drives: int, run: Run) -> None:
         """Let `fill` give a server's buckets the protection of more drives, if these have room for that."""

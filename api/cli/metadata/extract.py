@@ -111,7 +111,7 @@ def get(
     A FOLDER gets the current objects as files, and needs no cluster; `-` prints one object. With --into, the objects
     return with their versions, ids and dates. Newer files and objects stay, and are named.
 
-    Exit codes: 3 the run lacks it; 8 some objects failed.
+    Exit codes: 3 the run lacks it; 8 some objects failed, or all were kept because they differ.
     """
     require_linux()
     if bool(folder) == bool(into) or "/" in (into or ""):
@@ -136,7 +136,7 @@ def get(
     if done.deleted and not (done.restored or done.present or done.newer or done.failed or done.versions):
         raise _not_there(name, done.run)
     (print_json if as_json else _print)(done)
-    if done.failed:
+    if done.failed or (done.newer and not done.restored and not done.present):
         sys.exit(CommandExit.INCOMPLETE)
 
 
@@ -166,6 +166,8 @@ def _print(done: Extracted) -> None:
     rest = "".join(f"; {count:,} {what}" for count, what in others if count)
     rest += f"; {plural(done.left_out, 'former version')} left out" * bool(done.left_out)
     written = f"{plural(done.versions, 'version')}, {human_bytes(done.size)}"
+    if done.restored and not done.versions:
+        written = "no version had to be written"
     click.echo(f"restored {plural(done.restored, 'object')} ({written}) from the run {done.run}{rest}")
     for note in done.notes:
         say(shown(note))

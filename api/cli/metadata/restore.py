@@ -65,7 +65,7 @@ from cluster.text import human_bytes, plural
 @disk_option
 @member_dir_option
 @public_options
-@shape_options("New disks in the cluster's folder (default 3; none for a file, whose old disks are adopted).")
+@shape_options("New disks in the cluster's folder (default 3, or as its coding needs; none for a backup file).")
 @json_option
 def restore(
     file: str,
@@ -123,6 +123,7 @@ def restore(
             lose_chunks=lose_chunks,
             lose_encrypted=lose_encrypted,
             hosts_first=hosts_first,
+            fits_disks=not (server or spec.chunkds or spec.disks or spec.address),
             observer=Printer(),
         )
         with full.started() as config:

@@ -22,7 +22,7 @@ from api.cli.slow_requests import post_slow
 from api.client.encryption import customer_key_headers
 from api.client.names import Name
 from api.client.s3 import S3Client, path_of
-from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element
+from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
 from cluster.errors import Refused
 from cluster.limits import MIB
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
@@ -181,7 +181,7 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
         await site.add()
         saved = await blocking(history, s3, "default")
         await site.commit(DeleteObject("default", "a", which=Which.of(saved[1][1])))
-        assert (await get(site, "default", "--into", "default"))["newer_keys"] == ["a"]
+        assert (await get(site, "default", "--into", "default", code=8))["newer_keys"] == ["a"]
         await site.assert_readable("a")
         with monkeypatch.context() as patch:
             patch.setattr(version_writer.VersionWriter, "write", refuse_markers)
@@ -189,7 +189,19 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
         await get(site, "default/a", "--into", "new")
         assert await blocking(history, s3, "new") == saved
         await site.commit(DeleteObject("new", "a", which=Which.of(saved[1][1])))
-        assert (await get(site, "default/a", "--into", "new"))["newer"] == 1
+        assert (await get(site, "default/a", "--into", "new", code=8))["newer"] == 1
+
+
+async def test_only_a_lifecycle_rule_for_the_restored_keys_is_named(tmp_path):
+    async with with_s3(tmp_path) as (site, s3):
+        await site.put("a", "tmp/b")
+        await site.add()
+        await site.delete("a", "tmp/b")
+        rule = "<Status>Enabled</Status><Filter><Prefix>tmp/</Prefix></Filter><Expiration><Days>9</Days></Expiration>"
+        rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>".encode()
+        await blocking(put_document, s3, "/default", {"lifecycle": ""}, rules)
+        assert (await get(site, "default/a", "--into", "default"))["notes"] == []
+        assert "may delete the objects again" in (await get(site, "default/t", "--into", "default"))["notes"][0]
 
 
 async def test_a_deleted_bucket_comes_back_without_its_links(tmp_path):
@@ -243,7 +255,7 @@ async def test_the_write_of_a_client_during_the_command_stays(tmp_path, monkeypa
         await site.add()
         await site.delete("a")
         monkeypatch.setattr(version_writer.VersionWriter, "write", write_first)
-        assert (await get(site, "default", "--into", "default"))["newer"] == 1
+        assert (await get(site, "default", "--into", "default", code=8))["newer"] == 1
 
 
 @given(st.lists(st.tuples(st.booleans(), st.booleans()), min_size=1, max_size=7), st.integers(1, 7), st.booleans())
@@ -287,7 +299,7 @@ async def test_no_key_writes_outside_the_folder_and_no_damaged_file_gets_its_nam
         assert (await site.command("backup", "get", site.folder, "default/../up", "-")).stdout == "../up"
         (out / "file").write_text("edited")
         os.utime(out / "file", (2**32, 2**32))
-        assert (await get(site, "default/file", out))["newer"] == 1
+        assert (await get(site, "default/file", out, code=8))["newer"] == 1
 
 
 def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
