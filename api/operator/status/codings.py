@@ -74,9 +74,8 @@ async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: 
     )
     gain = f"would take only {space_factor(coding):.3g} times their size if they were coded {wanted}"
     if names := [name for name in islice(larger, ADVISED_MAX) if not await is_chosen(survey.calls, name)]:
-        report.add(
-            "advice", f"the large objects in {listed(names)} {gain}", "bucket", "set", names[0], "--coded", wanted
-        )
+        text = f"the large objects in {listed(names)} {gain}{'; convert each bucket like this' * (len(names) > 1)}"
+        report.add("advice", text, "bucket", "set", names[0], "--coded", wanted)
     elif present != wanted:
         report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
