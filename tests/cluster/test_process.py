@@ -13,7 +13,6 @@ import pytest
 
 from cluster.process import (
     find_process,
-    leaves,
     open_pidfd,
     read_pid,
     remove_pid,
@@ -84,12 +83,6 @@ def test_a_python_without_the_function_opens_a_pidfd(monkeypatch: pytest.MonkeyP
     os.close(open_pidfd(os.getpid()))
     with pytest.raises(ProcessLookupError):
         open_pidfd(999_999_999)
-
-
-def test_errors_of_nested_groups_are_found() -> None:
-    one, two, three = ValueError(), KeyError(), OSError()
-    assert list(leaves(ExceptionGroup("", [one, ExceptionGroup("", [two, three])]))) == [one, two, three]
-    assert list(leaves(one)) == [one]
 
 
 @pytest.mark.probe

@@ -7,7 +7,13 @@ import pytest
 import trio
 
 from cluster.errors import Refused
-from cluster.tasks import in_thread, move_on_after_running, open_calls, open_tasks
+from cluster.tasks import in_thread, leaves, move_on_after_running, open_calls, open_tasks
+
+
+def test_errors_of_nested_groups_are_found():
+    one, two, three = ValueError(), KeyError(), OSError()
+    assert list(leaves(ExceptionGroup("", [one, ExceptionGroup("", [two, three])]))) == [one, two, three]
+    assert list(leaves(one)) == [one]
 
 
 async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_group():
