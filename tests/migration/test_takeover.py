@@ -110,11 +110,8 @@ def test_drives_may_fail_before_and_after_and_nothing_is_copied_again(filled):
     for one in (first, second):
         shutil.rmtree(one / ".trilith")
     words = re.search(r"`\S+ (recover .*)`", volume.trilith().refusal())[1].split()
-    try:
-        assert "made cluster" in trilith(*words, "--yes", "--port=0", "--admin-port=0", code=None)
-    finally:
-        trilith("down", third, code=None)
-    with volume._replace(folders=[third, last]).trilith() as new:
+    assert "the server is recovered" in trilith(*words, "--yes")
+    with volume.trilith() as new:
         block_until(lambda: "Trilith " in new.said or new.process.poll() is not None)
         assert [new.store.send("GET", f"/plain/{key}").status for key in ("a0", "parts")] == [404, 200], new.said
         assert "MinIO's files are still in" in status(third)
