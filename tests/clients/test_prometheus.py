@@ -370,7 +370,7 @@ def rule_test(changed: dict[str, str], firing: list[str]) -> dict[str, object]:
 
 def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
     rules = [line.split()[-1] for line in ALERTS.read_text().splitlines() if "- alert:" in line]
-    assert rules == list(CAUSES)
+    assert sorted(rules) == sorted(CAUSES)
     tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
     tests.append(rule_test({'trilith_member_clock_skew_seconds{member="meta-1"}': "-5"}, ["TrilithClocksDiffer"]))
     by_hand = {

@@ -51,7 +51,7 @@ def watch_cluster(visitor: Visitor) -> None:
     visitor.press("The cluster in detail", "link")
     for name in ("chunk-1", "chunk-3", "meta-1", "steward-1"):
         page.get_by_role("rowheader", name=name).wait_for()
-    visitor.see("One disk: no protection against its loss.")
+    visitor.see("All 3 disks are on one drive: no protection against its loss.")
     page.locator(".events li").first.wait_for()
 
 
