@@ -41,4 +41,4 @@ def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytes
     assert not any(span.status.code for _, span in collector.spans if span.trace_id == failed.trace_id)
     joined = {span.name: span.parent_span_id.hex() for _, span in collector.spans if span.trace_id.hex() == TRACE}
     assert joined["rest:PUT object"] == PARENT
-    assert {"chunkd PUT", "metaraft COMMIT"} < joined.keys()
+    assert {"chunkd PUT_SHARED", "metaraft COMMIT"} < joined.keys()

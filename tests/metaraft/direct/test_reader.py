@@ -281,7 +281,7 @@ async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself(monke
 
 @pytest.mark.parametrize("role", ["leader", "follower", "none"])
 async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_waiting_reads(monkeypatch, role):
-    here, is_local, calls, call = set(), Channel.is_local.fget, [], client._Call.send
+    here, is_local, calls, call = set(), Channel.is_local.fget, [], client.Call.send
 
     def noting(sent, method, *more):
         calls.append(method)
@@ -299,7 +299,7 @@ async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_w
             assert await world.read() == b"%d" % number
         await until(lambda: world.reader.read(QUERY, DEFAULT_SPACE, 0, world.client.channel(leader)))
 
-        monkeypatch.setattr(client._Call, "send", noting)
+        monkeypatch.setattr(client.Call, "send", noting)
         async with trio.open_nursery() as nursery:
             for _ in range(20):
                 nursery.start_soon(world.read)
