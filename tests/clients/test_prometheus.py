@@ -298,9 +298,9 @@ HEALTHY = {
 CAUSES = {
     "TrilithUnavailable": {'trilith_cluster_state{state="unavailable"}': "1"},
     "TrilithDegraded": {'trilith_findings{subject="replication",severity="degraded"}': "1"},
+    "TrilithDriveOrHostFailed": {'trilith_failed{subject="folders",cause="chunk-1"}': "1"},
     "TrilithStatusUnknown": {'trilith_subject_known{subject="replicas"}': "0"},
     "TrilithApiDown": {'trilith_api_up{process="api-1"}': "0"},
-    "TrilithDriveOrHostFailed": {'trilith_failed{subject="folders",cause="chunk-1"}': "1"},
     "TrilithServiceDown": {'trilith_service_up{service="steward-1",role="steward"}': "0"},
     "TrilithChunksLost": {"trilith_lost_chunks": "2"},
     "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},
@@ -370,7 +370,7 @@ def rule_test(changed: dict[str, str], firing: list[str]) -> dict[str, object]:
 
 def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
     rules = [line.split()[-1] for line in ALERTS.read_text().splitlines() if "- alert:" in line]
-    assert sorted(rules) == sorted(CAUSES)
+    assert rules == list(CAUSES)
     tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
     tests.append(rule_test({'trilith_member_clock_skew_seconds{member="meta-1"}': "-5"}, ["TrilithClocksDiffer"]))
     by_hand = {

@@ -180,6 +180,8 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         with ThreadPoolExecutor() as pool:  # they do not disturb each other's snapshots
             at_once = list(pool.map(check, [folder] * 3))
         assert {(one.returncode, one.stdout) for one in at_once} == {(0, f"{NOT_READ}\n3 chunks: no differences\n")}
+        notes = [line for one in at_once for line in one.stderr.splitlines()]
+        assert all(line.startswith("not searched for: orphans") for line in notes), notes  # after the repair above
         mended = check(folder, "--read", "default/b", "--repair")
         assert mended.returncode == 0, mended
         assert mended.stdout.splitlines() == [
