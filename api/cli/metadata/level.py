@@ -72,8 +72,11 @@ def _newest(members: Sequence[Member]) -> str:
 
 
 async def raise_to(client: MetaClient, level: int, members: Sequence[Member] = ()) -> None:
-    """Raise the level by one, to `level`. Raises Refused (UnknownLevel), which names those of the `members` that are
-    down or old; Unavailable, OutcomeUnknown."""
+    """Raise the cluster's feature level to `level`, which is the next one.
+
+    Raises Refused (UnknownLevel) if a member is down or runs an older release, and names each such member in the
+    message. Also raises Unavailable and OutcomeUnknown.
+    """
     try:
         await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_S)
     except Refused as error:
