@@ -1,6 +1,8 @@
 """Coded buckets over real chunk daemons, and damage to their fragments."""
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
+
+from structlog.testing import capture_logs
 
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Coded
@@ -41,6 +43,19 @@ def daemon_of(o, disk_id):
 
 def file_of(o, fragment):
     return o.disks.chunk_file(daemon_of(o, fragment.holders[0]), fragment.fragment_id)
+
+
+@contextmanager
+def skipping_as_slow(o, number):
+    """The reads inside must skip this daemon because it is slow, before its transfer fails.
+
+    On a busy machine healthy holders count as slow too, and a read may then wait for a hanging one. So a test with a
+    short `slow_replica_s` keeps the usual `transfer_idle_s`, which ends that wait.
+    """
+    with capture_logs() as logs:
+        yield
+    name = o.disks.clients[number].name
+    assert next((entry["fault"] for entry in logs if "fault" in entry and entry["node"] == name), None) == "slow"
 
 
 def stored_bytes(o):

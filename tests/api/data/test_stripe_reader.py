@@ -1,5 +1,6 @@
 """Reads of stripes on real daemons, with fragments that are missing, corrupt or slow."""
 
+from contextlib import nullcontext
 from itertools import combinations, product
 from random import Random
 
@@ -17,7 +18,7 @@ from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from tests.api.chunk_daemons import all_returned
-from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, put_whole, stop
+from tests.api.data.striped import ZONES, coded_operations, daemon_of, file_of, put_whole, skipping_as_slow, stop
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -124,16 +125,22 @@ async def test_a_corrupt_fragment_is_reported_to_its_daemon(tmp_path):
 
 
 @pytest.mark.parametrize("fault", ["hangs", "stops"])
-async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, fault):
-    async with coded_operations(tmp_path, Coded(2, 1), slow_replica_s=0.2, transfer_idle_s=600) as o:
+async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, monkeypatch, fault):
+    monkeypatch.setattr("api.data.stripes_ahead.StripesAhead.expect", lambda *_: None)
+    async with coded_operations(tmp_path, Coded(2, 1), slow_replica_s=0.2) as o:
         data, read = random_bytes(4 * MIB), bytearray()
         found, [stripe] = await put_whole(o, "k", data)
         number = daemon_of(o, stripe.holders[1][0])
-        async with o.disks.reader.open(found, 0, len(data), trace_id="") as pieces:
-            read += await anext(pieces)
-            o.disks.files[number].gate.clear() if fault == "hangs" else await o.disks.stop(number)
-            async for piece in pieces:
-                read += piece
+        o.disks.clients[number].cached_files = None  # the page cache would serve the fragment without its daemon
+        if fault == "hangs":
+            o.disks.files[number].gate.clear()
+        with skipping_as_slow(o, number) if fault == "hangs" else nullcontext():
+            async with o.disks.reader.open(found, 0, len(data), trace_id="") as pieces:
+                read += await anext(pieces)
+                if fault == "stops":
+                    await o.disks.stop(number)
+                async for piece in pieces:
+                    read += piece
         assert read == data
 
 

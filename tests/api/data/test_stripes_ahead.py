@@ -15,7 +15,7 @@ from chunkd.transfers import Transfers
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from tests.api.chunk_daemons import all_returned
-from tests.api.data.striped import coded_operations, daemon_of, file_of, put_whole
+from tests.api.data.striped import coded_operations, daemon_of, file_of, put_whole, skipping_as_slow
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -23,9 +23,9 @@ TAIL = 24 * BLOCK_BYTES - 1234
 
 
 @asynccontextmanager
-async def stored(root, size=CHUNK_BYTES + TAIL, slow_replica_s=600):
+async def stored(root, size=CHUNK_BYTES + TAIL, **timings):
     """An object whose fragments all count as remote. No memory may stay lent at the end."""
-    async with coded_operations(root, slow_replica_s=slow_replica_s, transfer_idle_s=600) as o:
+    async with coded_operations(root, **timings or {"slow_replica_s": 600, "transfer_idle_s": 600}) as o:
         data = random_bytes(size)
         found, stripes = await put_whole(o, "k", data)
         await all_returned(o.disks)
@@ -116,15 +116,21 @@ async def test_ranges_are_right_also_with_corrupt_and_missing_fragments(tmp_path
                 assert await o.content(found, start, stop) == data[start:stop]
 
 
-@pytest.mark.parametrize("fault", ["hangs", "stops"])
-async def test_a_daemon_may_fail_during_a_prefetch(tmp_path, fault):
+async def test_a_daemon_may_hang_during_a_prefetch(tmp_path):
     async with stored(tmp_path, TAIL, slow_replica_s=0.2) as (o, data, found, [stripe]):
         number = daemon_of(o, stripe.holders[2][0])
         o.disks.files[number].gate.clear()
+        with skipping_as_slow(o, number):
+            assert await o.content(found) == data
+
+
+async def test_a_daemon_may_stop_during_a_prefetch(tmp_path):
+    async with stored(tmp_path, TAIL) as (o, data, found, [stripe]):
+        number = daemon_of(o, stripe.holders[2][0])
+        o.disks.files[number].gate.clear()
         async with o.disks.reader.open(found, 0, TAIL, trace_id="") as pieces:
-            if fault == "stops":
-                o.disks.files[number].gate.set()  # the daemon waits for its threads, but sends nothing more
-                await o.disks.stop(number)
+            o.disks.files[number].gate.set()  # the daemon waits for its threads, but sends nothing more
+            await o.disks.stop(number)
             assert b"".join([bytes(piece) async for piece in pieces]) == data
 
 
