@@ -237,6 +237,8 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
     for one in facts.codings:
         if one.usable_bytes is not None:
             space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
+            if one.usable_bytes < (facts.usable_bytes or 0) and one.k + one.m > facts.copies:
+                space += f", but need room on {one.k + one.m} disks at once"
             yield f"usable: about {human_bytes(one.usable_bytes)} for new objects coded {one.k}+{one.m}, {space}"
     if facts.growth is not None:
         yield from _growth(facts.growth)

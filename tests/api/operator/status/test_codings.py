@@ -1,5 +1,12 @@
 """What `trilith status` says about coded buckets."""
 
+from itertools import islice
+from unittest.mock import MagicMock
+
+import pytest
+
+from api.cli.local.status import _layout
+from api.operator.schema import CodingFacts
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.commands.disks import ChangeDisk
@@ -38,3 +45,11 @@ async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
         assert "for new objects coded" not in await seen.shows("ok", 0, *texts)
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
         await seen.shows("degraded", 0, "too few disks for objects that await their rewrite: 2+1 needs")
+
+
+@pytest.mark.parametrize("coded_bytes", [900, 1100])
+def test_less_room_for_coded_objects_than_for_copies_is_explained(coded_bytes):
+    codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
+    facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
+    _, line = islice(_layout(facts), 2)
+    assert line.endswith("but need room on 4 disks at once") == (coded_bytes < 1000)
