@@ -10,11 +10,11 @@ from api.admin.check.trace import version_of
 from api.backup.destination import Loss, LostObject
 from api.backup.streams import Lookup, SortedRecords
 from chunkd.protocol.chunk_format import ID_BYTES
-from metaraft.protocol.model import DEFAULT_SPACE, Coded
+from metaraft.protocol.model import DEFAULT_SPACE, Coded, Scheme
 from metaraft.protocol.queries.chunks import FindChunks, ListedChunk, Reference
 from metaraft.query.chunks import all_references, find_chunks
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.lookups import chunk_schemes, decode_chunk, decode_stripe, rows_below
+from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, decode_stripe, rows_below
 from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
@@ -47,6 +47,12 @@ def referenced(rows: Reader) -> Iterator[tuple[bytes, int]]:
                 yield key[-ID_BYTES:], row.size
 
     return (chunk for chunk, _ in groupby(heapq.merge(*map(under, chunk_schemes(rows, DEFAULT_SPACE)))))
+
+
+def bucket_codings(rows: Reader) -> set[Scheme]:
+    """The codings that buckets have."""
+    buckets = (decode_bucket(row) for _, row in rows_below(rows, space_key(DEFAULT_SPACE, Kind.BUCKET)))
+    return {bucket.scheme for bucket in buckets if isinstance(bucket.scheme, Coded)}
 
 
 def rows_of(rows: Reader, chunk_id: bytes) -> list[ListedChunk]:

@@ -150,9 +150,11 @@ def test_a_backup_grows_older_while_the_metadata_is_read_only():
     assert wait(site.status, lambda found: found.get("backups"))["backups"][0]["age_s"] >= 100
 
 
-def lose_server(site, drives):
+def lose_server(site, drives, *commands):
     """Only the first run of a schedule and the key are left. Returns an object, the backup and the command."""
     site.start(drives=drives)
+    for command in commands:
+        site.run(*command)
     body, folder, server = site.put("k", MIB), back_up(site, "--every=1d"), site.servers[0]
     key, volumes = site.file("key", (site.folder / "cluster.key").read_text()), [one.folder for one in server.drives]
     restore = "backup", "restore", folder, "--server", *volumes, "--cluster-key-file", key
@@ -249,8 +251,10 @@ def test_a_server_that_is_restored_onto_more_drives_survives_the_loss_of_one(dri
 
 
 @pytest.mark.simulated
-def test_the_trial_of_a_coded_backup_gets_the_disks_that_it_needs():
-    body, saved, restore = lose_server(site := Site(), 4)
+@pytest.mark.parametrize("coded", ["default", "bucket"])
+def test_the_trial_of_a_coded_backup_gets_the_disks_that_it_needs(coded):
+    only_one_bucket = ("settings", "set", "coded=2+1"), ("bucket", "add", "wide", "--coded", "2+2")
+    body, saved, restore = lose_server(site := Site(), 4, *only_one_bucket * (coded == "bucket"))
     assert "fewer disks" not in site.run("backup", "restore", saved, site.folder, *restore[-2:], "--port=9000")
     assert len([*site.folder.glob("chunk-?")]) == 4
     assert site.http.s3("GET", "/files/k").body == body

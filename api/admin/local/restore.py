@@ -24,6 +24,7 @@ from api.backup.destination import Destination, Run
 from api.backup.fill import Filled, fill_from
 from api.backup.locks import Lock
 from api.backup.opening import canonical, open_destination, remove_abandoned_scratch
+from api.backup.saved import bucket_codings, open_rows
 from api.backup.verified import (
     Verified,
     check_named_keys,
@@ -78,7 +79,7 @@ class RestoredContent(NamedTuple):
 @dataclass(frozen=True)
 class FullRestore:
     """The options of one restore from `source` into `folder`. If the user has not chosen the disks, `fits_disks` adds
-    those that the backup's default coding needs."""
+    those that the backup's widest coding needs."""
 
     source: str
     folder: Path
@@ -176,9 +177,13 @@ class FullRestore:
         self.observer.note(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
 
     def _shape_for(self, origin: Origin) -> Shape:
-        if not self.fits_disks or origin.setup is None or "+" not in (coded := origin.setup.config.coded):
+        if not self.fits_disks:
             return self.shape
-        return replace(self.shape, chunkds=max(self.shape.chunkds, parse_scheme(coded).disks))
+        with open_rows(origin.snapshot) as rows:
+            codings = [*bucket_codings(rows)]
+        if origin.setup is not None and "+" in origin.setup.config.coded:
+            codings.append(parse_scheme(origin.setup.config.coded))
+        return replace(self.shape, chunkds=max([self.shape.chunkds, *(one.disks for one in codings)]))
 
     def _note_former_size(self, made: Config, former_drives: int, run: Run) -> None:
         """Let `fill` give a server's buckets the protection of more drives, if these have room for that."""

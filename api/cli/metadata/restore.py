@@ -65,7 +65,7 @@ from cluster.text import human_bytes, plural
 @disk_option
 @member_dir_option
 @public_options
-@shape_options("New disks in the cluster's folder (default 3, or as its coding needs; none for a backup file).")
+@shape_options("New disks in the cluster's folder (default 3, or as its codings need; none for a backup file).")
 @json_option
 def restore(
     file: str,
