@@ -6,6 +6,7 @@ import signal
 import subprocess
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from hashlib import md5, sha256
 from random import Random
 
@@ -13,16 +14,20 @@ import pytest
 
 from api.backup import add
 from api.backup.connection import connect
+from api.backup.locks import Lock
+from api.backup.stores import FolderStore
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
+from api.steward.backups import ROOT
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.local.create import Shape
+from metaraft.backup.runs import find_record
 from tests.clients.other_stores import minio
-from tests.driver import NEEDED, join, trilith
+from tests.driver import NEEDED, TRILITH, join, trilith
 from tests.load import load_in_threads
 from tests.patience import patient
 from tests.polling import block_until
@@ -236,3 +241,20 @@ def test_minio_frees_all_versions_of_a_removed_run_and_keeps_a_locked_one(folder
         third, fourth = (add.add_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
         assert (fourth.removal.locked, fourth.not_removed) == ([third.run.name], "")
         cluster.command("backup", "verify", f"{store.endpoint}/vault", "--run", third.run.name, "--dir", str(folder))
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
+def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number):
+    destination = tmp_path / "saved"
+    line = [*TRILITH, "backup", "add", destination, "--full", "--dir", folder]
+    with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster, connect(cluster.config) as connection:
+        record = partial(connection.call, find_record, connection.admin.meta, str(destination))
+        add.add_run(cluster.config, str(destination))
+        with (
+            Lock(FolderStore(destination / ROOT), exclusive=True).held(),  # the run waits for this
+            subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process,
+        ):
+            block_until(lambda: record().running)
+            process.send_signal(number)
+            assert "The same command continues it" in process.communicate()[1]
+        assert (process.returncode, record().running, record().failed.code) == (130, None, "Interrupted")

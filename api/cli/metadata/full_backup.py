@@ -16,6 +16,7 @@ from api.backup.locks import Lock
 from api.backup.mounts import is_beside_data
 from api.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
 from api.backup.remove import Removal, remove_runs, surplus
+from api.backup.termination import interrupted_by_sigterm
 from api.backup.verified import Verified, fetch_verified, key_file_opens, name_loss, say_damage, when
 from api.backup.verify import report_absence, report_damage, verify_content
 from api.cli.metadata.schedules import check_schedule, set_schedule
@@ -55,7 +56,7 @@ def add(
     quiet()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:
         check_schedule(config, text, schedule.every_s)
-    with meter() as progress:
+    with _interruptible(), meter() as progress:
         added = add_run(
             config, text, keep, schedule=schedule, read=read, force=force, key_file=key_file, progress=progress
         )
@@ -84,6 +85,16 @@ def add(
         say(f"{name_loss(run.lost)}, because no disk has served them; `trilith check` shows why")
     if run.lost.objects or added.not_removed:
         sys.exit(CommandExit.INCOMPLETE)
+
+
+@contextmanager
+def _interruptible() -> Iterator[None]:
+    try:
+        with interrupted_by_sigterm():
+            yield
+    except KeyboardInterrupt:
+        say("The backup is not finished. The same command continues it.")
+        raise
 
 
 def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[Run], bool]:

@@ -7,8 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.backup import __main__ as scheduled
-from api.backup import locks
+from api.backup import locks, termination
 from api.backup.locks import EXPIRY_S, Lock
 from api.backup.stores import FolderStore
 from cluster.errors import Unavailable
@@ -127,8 +126,8 @@ def test_a_command_waits_without_its_lock_until_the_other_has_ended(tmp_path, mo
 
 def test_a_pause_of_the_machine_leaves_a_stopped_run_time_to_release_its_lock(monkeypatch):
     steps = []
-    monkeypatch.setattr(scheduled, "time", SimpleNamespace(sleep=steps.append))
-    monkeypatch.setattr(scheduled, "os", SimpleNamespace(_exit=steps.append))
-    scheduled._end_late()
+    monkeypatch.setattr(termination, "time", SimpleNamespace(sleep=steps.append))
+    monkeypatch.setattr(termination, "os", SimpleNamespace(_exit=steps.append))
+    termination._end_late()
     *waits, code = steps
     assert (code, sum(waits), max(waits) <= 1) == (1, pytest.approx(10), True)  # a pause uses up one wait at most
