@@ -15,6 +15,7 @@ These rules cannot tell a page from an earlier version of itself, which a drive 
 scrub finds that damage.
 
 A cold page would block all threads here. So callers let LMDB read the rows first, and verify their pages afterwards.
+Pages that LMDB may not have read are awaited without the GIL first.
 
 Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit machine.
 """
@@ -23,6 +24,7 @@ import ctypes
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from functools import partial
 from hashlib import sha256
 
 import lmdb
@@ -158,6 +160,8 @@ class Tree:
         verified: dict[int, _Branch],
         key: bytes,
         bisect: _Bisect = bisect_right,
+        *,
+        may_be_cold: bool = False,
     ) -> list[tuple[bytes, bytes]]:
         """Verify the pages from the root to the leaf for a key; with `bisect_left`, to the leaf for the keys just below
         it. `verified` collects the branches of this root, which are then not read again. Returns the range of keys of
@@ -168,10 +172,14 @@ class Tree:
             if (branch := verified.get(number)) is None:
                 if len(verified) >= _BRANCHES_KEPT:
                     verified.clear()
+                if may_be_cold:
+                    self._wait_for(number, last_page)
                 branch = verified[number] = self._branch(number, last_page)
             own_low, number, own_high = branch.child(key, bisect)
             low, high = max(low, own_low), min(high, own_high)
             ranges.append((low, high))
+        if may_be_cold:
+            self._wait_for(number, last_page)
         first, last = self.verify_leaf(number, last_page)
         if first < low or last >= high:
             raise _damaged(number, "has the rows of another page")
@@ -210,8 +218,7 @@ class Tree:
         for _ in range(depth - 1):
             below: list[int] = []
             for number in numbers:
-                if number <= last_page:  # the hash waits for a cold page without the GIL
-                    sha256(self._map[number * self.page_bytes :][: self.page_bytes])
+                self._wait_for(number, last_page)
                 keys, children = self._branch(number, last_page).entries()
                 first, end = bisect_right(keys, start, 1), bisect_left(keys, stop, 1)
                 found += keys[first:end]
@@ -238,6 +245,11 @@ class Tree:
         except (struct.error, TypeError):
             pass
         raise _damaged(number, _WRONG_STRUCTURE)
+
+    def _wait_for(self, number: int, last_page: int) -> None:
+        """Wait for a cold page without blocking other threads: the hash releases the GIL."""
+        if number <= last_page:
+            sha256(self._map[number * self.page_bytes :][: self.page_bytes])
 
     def _page(self, number: int, last_page: int) -> bytes:
         at = number * self.page_bytes
@@ -316,11 +328,12 @@ class Gaps:
 
     def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
         """Verify the pages that lead to a key, and the pages on both sides of its leaf, or of all these pages."""
-        ranges = self.tree.verify_path(self._root, self._branches, key)[0 if of_branches else -1 :]
+        verify = partial(self.tree.verify_path, self._root, self._branches, may_be_cold=True)
+        ranges = verify(key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
-            self.tree.verify_path(self._root, self._branches, low, bisect_left)
+            verify(low, bisect_left)
         for high in {high for _, high in ranges} - {END}:
-            self.tree.verify_path(self._root, self._branches, high)
+            verify(high)
 
 
 def _damaged(number: int, fault: str) -> Corrupt:

@@ -187,8 +187,7 @@ async def test_pages_that_do_not_arrive_stall_no_other_request_and_cause_no_elec
 
     with confined(tmp_path, config, 512 * MIB) as (roles, limit_reads):
         async with roles.running(), connected_to_members(config) as client:
-            for kind in ("GET", "PUT", "LIST"):
-                await once(roles, kind, 7)
+            await repeat_for(4, "GET", "PUT", "LIST")  # the first writes split full pages, and read their siblings
             terms = {one.term for one in await client.status()}
             async with trio.open_nursery() as nursery:
                 try:

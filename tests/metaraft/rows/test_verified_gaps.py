@@ -13,7 +13,7 @@ from cluster.errors import Corrupt
 from cluster.limits import MIB
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.tree import Gaps, Tree
+from metaraft.rows.tree import HEADER, Gaps, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 
 ROWS = [(b"key-%02d." % number, bytes([number]) * 300) for number in range(40)]
@@ -67,6 +67,19 @@ def test_a_writer_misses_no_row_whichever_key_is_damaged(file):
                         assert writer.first(key[:-1], b"l") == (key, value)
                         answered += 1
     assert answered > 1000
+
+
+def test_siblings_are_awaited_without_the_gil_before_they_are_copied(file, monkeypatch):
+    """LMDB has not read them, and a copy of a cold page would stop the heartbeats of the member."""
+    awaited, copied, copy = [], [], Tree._page
+    monkeypatch.setattr("metaraft.rows.tree.sha256", lambda page: awaited.append(HEADER.unpack_from(page)[0]))
+    monkeypatch.setattr(Tree, "_page", lambda tree, number, last: copied.append(number) or copy(tree, number, last))
+    with opened(file.parent) as tree:
+        txn, gaps = tree.begin()
+        with txn:
+            gaps.verify_siblings(ROWS[20][0], of_branches=True)
+    assert awaited == copied
+    assert len({*copied}) == 4  # the root and three leaves
 
 
 @contextmanager
