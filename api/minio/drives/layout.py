@@ -121,12 +121,12 @@ def _read_format(folder: Path) -> _Format:
         if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED:
             raw = Drive(folder).read(ORIGINAL_FORMAT_FILE, MIB)
         found = msgspec.json.decode(raw, type=_Format)
+        fields = msgspec.json.decode(raw, type=dict[str, Any])
     except UNDECODABLE as error:
         raise OSError(0, str(error)[:200], file) from None
     if (kind := (found.version, found.format, found.xl.version or found.fs.version)) not in _KNOWN:
         message = f"{file} has the unknown format {' '.join(kind)[:80]!r}; use `trilith import s3` on the running MinIO"
         raise Refused("UnknownFormat", message)
-    fields = msgspec.json.decode(raw, type=dict[str, Any])
     if unknown := {*fields, *fields.get("xl", ()), *fields.get("fs", ())} - _FIELDS:
         advice = "use `trilith import s3` on the running server"
         raise Refused("UnknownFormat", f"{file} has the unknown field {min(unknown)[:80]!r}; {advice}")
