@@ -5,7 +5,6 @@ the link's owner, so the owner's rights decide as they do for a presigned URL.
 """
 
 from copy import replace
-from html import escape
 from urllib.parse import quote, unquote, urlencode
 
 from api.access.call import Call
@@ -117,7 +116,7 @@ def _folder(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, 
 
     def row(key: str, text: str, note: str = "", more: str = "") -> str:
         path = link_path(bucket, key, token)[start:] + more
-        return f'<li><a href="{escape(path)}">{escape(text)}</a><span>{note}</span></li>'
+        return f'<li><a href="{xml.escape(path)}">{xml.escape(text)}</a><span>{note}</span></li>'
 
     rows = [] if folder == link.key else [row(folder[: folder.rfind("/", 0, -1) + 1], "Parent folder")]
     for entry in (*listed.all("CommonPrefixes"), *listed.all("Contents")):
@@ -144,7 +143,7 @@ def _for_people(failed: Response) -> Response:
 def _page(status: int, title: str, content: str) -> Response:
     body = (
         '<!doctype html><html lang="en"><meta charset="utf-8">'
-        f'<meta name="viewport" content="width=device-width"><title>{escape(title)}</title><style>{_STYLE}</style>'
-        f"<main><h1>{escape(title)}</h1>{content}</main></html>"
+        f'<meta name="viewport" content="width=device-width"><title>{xml.escape(title)}</title><style>{_STYLE}</style>'
+        f"<main><h1>{xml.escape(title)}</h1>{content}</main></html>"
     ).encode()
     return Response(status, _OF_PAGE, body, length=len(body))
