@@ -5,6 +5,7 @@
 
 import math
 from collections.abc import Sequence
+from functools import cached_property
 from itertools import batched
 
 import trio
@@ -94,8 +95,12 @@ class Drive:
     def __init__(self, host: Host) -> None:
         self.host = host
         self.disk, self._core = Device(), Device()
-        self.budget = Budget()
         self.background_s = 0.0
+
+    @cached_property
+    def budget(self) -> Budget:
+        """It needs the clock of the event loop, which does not run yet when a drive is made."""
+        return Budget()
 
     async def serve_client(self, seconds: float) -> None:
         with self.budget.client():
