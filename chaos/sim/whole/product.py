@@ -165,13 +165,15 @@ def _seed_keys_and_dates() -> None:
     from structlog import processors
 
     from api.backup import destination
+    from api.cli import times
+    from api.cli.users import cluster_key
     from cluster import identity
     from cluster.local import public
 
     replace(ec, generate_private_key=lambda curve: ec.derive_private_key(1 + WORLD.random.getrandbits(250), curve))
     replace(ec.ECDSA, deterministic_signing=True)
     replace(x25519.X25519PrivateKey, generate=lambda: x25519.X25519PrivateKey.from_private_bytes(os.urandom(32)))
-    for module in (destination, identity, public):
+    for module in (destination, times, cluster_key, identity, public):
         replace(module, datetime=_Datetime)
     replace(processors, datetime=SimpleNamespace(datetime=_Datetime, timezone=datetime.timezone, UTC=datetime.UTC))
 

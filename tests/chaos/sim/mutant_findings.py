@@ -19,6 +19,7 @@ LAST_SEEDS = {
     "counts itself unsynced": 6,
     "counts joining members": 1,
     "counts votes by message": 8,
+    "cuts a decoded piece from the start of its block": 6,
     "cuts what no database holds": 16,
     "deletes what was acknowledged": 1,
     "does not sync a backup": 1,

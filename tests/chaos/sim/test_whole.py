@@ -76,6 +76,13 @@ def test_a_seed_with_an_extra_process_repeats_in_other_processes():
 
 
 @pytest.mark.exhaustive
+def test_the_rotation_of_a_key_sees_the_simulated_date(capfd):
+    ((request, result),) = simulate([Request(3, seconds=5, choices=(ONE_FOLDER, "rotated-key"), trace=True)])
+    assert not result.broken, result.describe(request)
+    assert "`trilith cluster-key remove` after 2026-01-0" in capfd.readouterr().err
+
+
+@pytest.mark.exhaustive
 def test_a_violation_prints_the_command_that_repeats_it():
     words = ["whole", "--seeds=1", "--seconds=1", f"--with={ONE_FOLDER}", "--with=recovery"]
     first = CliRunner().invoke(main, [*words, "--mutant", "lets a mirror fall behind"])
