@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Self
 
 __all__ = ["LocalCluster", "__version__", "main"]
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 _HERE = Path(__file__).absolute().parent
 _PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)  # else a source tree

@@ -281,10 +281,7 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
     return response.body
 
 
-@pytest.mark.sample(  # each release once
-    *(f"{commit}-{'namespaces' if one.level in (1, 3) else 'loopback'}" for commit, one in BY_COMMIT.items()),
-    rest="soak",
-)
+@pytest.mark.sample(f"{OLDER[0]}-namespaces", f"{NEWEST}-loopback", rest="soak")
 @pytest.mark.parametrize(
     ("release", "roles"),
     [

@@ -9,6 +9,7 @@ from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
 from tests.minio_volumes import volumes as of_minio
+from tests.patience import be_patient
 from tests.probe.servers import Server
 from tests.stored import volumes
 
@@ -126,7 +127,12 @@ def test_a_folder_with_other_files_is_refused_and_a_mount_point_without_its_driv
 
 
 @pytest.mark.parametrize(
-    ("name", "root"), [("volume-5-one-folder", volumes.ROOT), ("volume-5-of-minio", (of_minio.ROOT, of_minio.SECRET))]
+    ("name", "root"),
+    [
+        (f"volume-{release}-{kind}", root)
+        for release in range(5, volumes.NEWEST + 1)
+        for kind, root in (("one-folder", volumes.ROOT), ("of-minio", (of_minio.ROOT, of_minio.SECRET)))
+    ],
 )
 def test_a_volume_of_an_earlier_release_grows_and_then_needs_no_first_drive(folder, name, root):
     volumes.unpack(name, folder)
@@ -139,6 +145,25 @@ def test_a_volume_of_an_earlier_release_grows_and_then_needs_no_first_drive(fold
     shutil.rmtree(folders[0])
     with Server(*folders, root=root) as server:
         volumes.verify_contents(name, server.url, root)
+
+
+@pytest.mark.guarantee
+@pytest.mark.parametrize("release", volumes.GROWING)
+def test_a_growth_that_an_earlier_release_began_is_finished_and_survives_the_loss_of_the_first_folder(folder, release):
+    volumes.unpack(name := f"volume-{release}-growing", folder)
+    folders = sorted(folder.glob("d?"))
+    be_patient(folders[0])
+    with Server(*folders) as server:
+        volumes.verify_contents(name, server.url)
+        server.wait_ok()
+        assert len(server.status()["members"]) == 3
+        for bucket in ("photos", "versions"):
+            assert server.http("GET", f"/buckets/{bucket}").json["coded"] == "2+2"
+            assert server.http("GET", f"/buckets/{bucket}/copies/plan?coded=2%2B2").json["versions"] == 0
+    shutil.rmtree(folders[0])
+    with Server(*folders) as server:
+        volumes.verify_contents(name, server.url)
+        volumes.verify_user_and_setting(server.url)
 
 
 def readings_until_ok(site):

@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+import requests
 from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
@@ -188,6 +189,25 @@ def test_the_work_that_a_release_left_half_done_is_finished(folder: Path) -> Non
         block_until(cluster.status, lambda status: not status["under_replicated"])
         check_replicas(cluster)
         assert bodies(recorded_contents(3)).items() <= bodies(read_contents(str(folder), 3)).items()
+
+
+@pytest.mark.parametrize("number", range(6, len(RELEASES) + 1))
+def test_the_links_of_a_release_work_and_its_divided_lifecycle_scan_is_finished(number: int, folder: Path) -> None:
+    with make_3.webhook() as (url, _), without_steward(stored_cluster(f"cluster-{number}", folder)) as cluster:
+        rest, operator = make.Cluster(str(folder)).json, make.Cluster(str(folder), "operator").json
+        root = cluster.access()
+        links = {one["key"]: one["path"] for one in recorded_contents(number)["GET /buckets/linked/links"]["links"]}
+        paths = {"k": links["k"], "folder/k": links["folder/"].replace("?", "k?"), "public/k": "/linked/public/k"}
+        for key, path in paths.items():
+            assert requests.get(root.endpoint + path, timeout=60).text == key
+        assert 0 < len(rest("GET", "/buckets/expiring/objects")["objects"]) < len(make.EXPIRING)
+        login = {"user": root.access_key, "secret": root.secret_key}
+        operator("DELETE", "/targets/redis")  # other programs may listen at the recorded addresses of the targets
+        operator("PUT", "/targets/hook", {"url": url})
+        for target, bucket in (("second", "replica"), ("third", "originals-replica")):
+            operator("PUT", f"/targets/{target}", {"url": f"s3+{root.endpoint}/{bucket}", **login})
+        cluster.command("process", "start", "steward-1", "--dir", str(folder))
+        block_until(lambda: not rest("GET", "/buckets/expiring/objects")["objects"])
 
 
 def bodies(contents: dict) -> dict[str, str]:

@@ -50,8 +50,10 @@ _RESOURCES_OF_LEVEL_5 = {
     "operator": ("/declaration",),
 }
 
-_OF_THE_JOB = ("renaming", "renamed")
-"""Buckets with hundreds of objects, which the test of the job reads."""
+_RESOURCES_OF_LEVEL_6 = {"object": ("/buckets/linked/access", "/buckets/linked/links")}
+
+_CHANGED_BY_STEWARD = ("renaming", "renamed", "expiring")
+"""Buckets with an unfinished job or lifecycle scan. The tests that finish this work read their objects."""
 
 
 def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
@@ -59,7 +61,7 @@ def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
     calls = _Calls()
     s3 = client(folder, "s3")
     for bucket in calls(s3.list_buckets)["Buckets"]:
-        if bucket["Name"] not in _OF_THE_JOB:
+        if bucket["Name"] not in _CHANGED_BY_STEWARD:
             _read_bucket(calls, s3, bucket["Name"])
         target = f"/buckets/{bucket['Name']}/copies"
         calls.responses[f"GET {target}"] = json.loads(Cluster(folder).native("GET", target))
@@ -71,6 +73,8 @@ def read_contents(folder: str, level: int = 2) -> dict[str, Any]:
     if level >= 5:
         _read_resources(calls, folder, _RESOURCES_OF_LEVEL_5)
         _read_versions(calls, s3, Cluster(folder).json("GET", "/buckets/originals/alias?at=monday")["alias"])
+    if level >= 6:
+        _read_resources(calls, folder, _RESOURCES_OF_LEVEL_6)
     return calls.as_json()
 
 

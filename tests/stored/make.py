@@ -91,6 +91,9 @@ GIVEN_IDS = {
 }
 """The keys of the bucket `originals` from level 5 on, each with the id that one of its versions was given."""
 
+EXPIRING = [f"{number:02}" for number in range(40)]
+"""The keys of the bucket `expiring` from level 6 on. An unfinished lifecycle scan has expired some of them."""
+
 
 class Cluster:
     """Sends requests with the root key. Each must succeed, or fail with the status `refused`."""

@@ -3,7 +3,7 @@
 The releases from number 4 on were recorded so. Enter the release in `releases.py`, and add a function that writes what
 its level adds. Then, as root in a checkout of its commit, with this folder in place of its `tests/stored`:
 
-    unshare --mount .venv/bin/python -m tests.stored.record /tmp/five
+    unshare --mount .venv/bin/python -m tests.stored.record /tmp/six
 
 A member keeps a mirror only on another drive than its own, so the script mounts a tmpfs for each drive. The cluster has
 what `make_3.py` writes, without the unfinished work, and the additions of each later level.
@@ -18,12 +18,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import msgspec
 import trio
 
+from api.client.endpoint import Access
 from chaos.harness.local_cluster import NO_STATE, LocalCluster
 from cluster.config import FILE_NAME
+from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.ports import free_ports
+from metaraft.rows.schema import Kind
+from tests.driver import Http
 from tests.patience import be_patient
 from tests.polling import PATIENCE_S, block_until
 from tests.stored import make, set_hashes, volumes
@@ -62,10 +67,14 @@ def make_cluster(folder: Path, backup: Path) -> None:
         _fill_level_4(filling)
         if LEVEL >= 5:
             _fill_level_5(filling)
+        if LEVEL >= 6:
+            _fill_level_6(filling)
         filling.run(f"backup add {backup} --full")
         filling.run("process stop steward-1")
         if LEVEL >= 5:
             _commit_level_5(filling)
+        if LEVEL >= 6:
+            _commit_level_6(filling)
         (HERE / f"contents-{NUMBER}.json").write_text(formatted(read_contents(str(folder), LEVEL)))
         _wait_for_mirrors(folder)
     (folder / FILE_NAME).write_text(plain)
@@ -145,6 +154,56 @@ def _commit_level_5(filling: Filling) -> None:
     operate(filling.cluster.config, commit)
 
 
+def _fill_level_6(filling: Filling) -> None:
+    """A bucket whose scheme the owner has chosen, with a public folder and revocable links."""
+    filling.bucket("linked", {"copies": 2})
+    for key in ("public/k", "folder/k", "k"):
+        filling.put("linked", key, key.encode())
+    filling.rest("PUT", "/buckets/linked/public?folder=public/", {"listing": True})
+    filling.rest("POST", "/buckets/linked/links", {"key": "k", "expires_s": 0})
+    filling.rest("POST", "/buckets/linked/links", {"key": "folder/", "expires_s": 30000 * 86400})
+
+
+def _commit_level_6(filling: Filling) -> None:
+    """A lifecycle scan that is divided into ranges, of which one is complete, and a replica scan of a single disk.
+
+    The steward starts these only in a large cluster, and would not stop in the middle.
+    """
+    from api.admin.session import operate  # these are the names of 1619e5d6
+    from api.operations.lifecycle.scan import _ScanPosition, divide
+    from api.steward.lifecycle import Expiration, RulesCache
+    from metaraft.protocol.calls import MetaCalls
+    from metaraft.protocol.commands.lifecycle import Expire, ScanStep
+    from metaraft.protocol.commands.steward import ReportRepair
+    from metaraft.protocol.model import Scan
+    from metaraft.protocol.queries.lifecycle import GetLifecycle
+    from metaraft.protocol.slices import Share
+
+    filling.bucket("expiring")
+    for key in make.EXPIRING:
+        filling.put("expiring", key, b"")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    filling.s3.put_bucket_lifecycle_configuration(Bucket="expiring", LifecycleConfiguration={"Rules": [rule]})
+    config = filling.cluster.config
+
+    async def commit(meta, nodes) -> None:
+        calls, start = MetaCalls(meta, config.timings), msgspec.msgpack.encode(_ScanPosition())
+        found = await calls.read(GetLifecycle("expiring"))
+        rules = await RulesCache(config.timings.lifecycle_day_s).get(calls.read, "expiring", found.bucket.lifecycle)
+        step = ScanStep(meta.state_time_ms, 0, start, ranges=await divide(calls.read, "expiring", rules, start))
+        await calls.commit(Expire("expiring", found.bucket.lifecycle, (), step))
+        await Expiration(meta, config.timings).work(Share(0), until=0)
+        ranges = (await calls.read(GetLifecycle("expiring"))).scan.ranges
+        assert ranges.count(None) == 1 < len(ranges), ranges
+
+        repair = (await nodes.space.read()).repair
+        assert repair.count_ms, repair
+        scan = Scan("counting", disks=(bytes.fromhex(config.chunkd[0].disk_id),))
+        await calls.commit(ReportRepair(msgspec.structs.replace(repair, scan=scan)))
+
+    operate(config, commit)
+
+
 def make_volume(count: int, parent: Path) -> None:
     """Store the volume of a `trilith server` with `count` folders."""
     folders = [parent / f"d{number}" for number in range(1, count + 1)]
@@ -153,11 +212,43 @@ def make_volume(count: int, parent: Path) -> None:
     with _recorded_server(volumes.name_of(count, NUMBER), folders, volumes.VARIABLES) as (url, record):
         _fill_volume(str(folders[0]))
         record()
-        make.trilith(str(folders[0]), "settings", "set", f"s3.domains={volumes.DOMAIN}")
-        block_until(lambda: volumes.serves_domain(url), retried=(OSError,))  # the API restarts
+        _set_domain(folders[0], url)
         volumes.verify_volume(count, url, NUMBER)
         if count > 1:
             _wait_for_mirrors(folders[0])
+
+
+def make_growing_volume(parent: Path) -> None:
+    """Store a volume that was stopped while it grew from one folder to four, with only some objects erasure-coded.
+
+    A low `repair_bytes_per_s` leaves time for the stop. The volume keeps that setting.
+    """
+    name, folders = f"volume-{NUMBER}-growing", [parent / f"d{number}" for number in range(1, 5)]
+    for folder in folders:
+        _mount_drive(folder)
+    first = str(folders[0])
+    with _server(name, folders[:1], volumes.VARIABLES) as (url, record):
+        _fill_volume(first)
+        for key in ("second", "third"):
+            make.client(first, "s3").put_object(Bucket="photos", Key=key, Body=key.encode() + volumes.OBJECTS["file"])
+        record()
+        make.trilith(first, "settings", "set", f"limits.repair_bytes_per_s={MIB}")
+        _set_domain(folders[0], url)
+    with _recorded_server(name, folders, volumes.VARIABLES) as (url, _):
+        http = Http(Access(url, *volumes.ROOT))
+        block_until(
+            lambda: http("GET", "/buckets/photos/copies").json.get("rewriting"),
+            lambda progress: progress and progress["done"],
+            retried=(OSError,),
+        )
+    assert json.loads((folders[0] / "layout.json").read_text())["is_changing"]
+    queued = sum(key[0] == Kind.REWRITE for key in set_hashes.rows_of(folders[0]))
+    assert 0 < queued < 4, f"{queued} of the 4 large versions wait for their rewrite"
+
+
+def _set_domain(folder: Path, url: str) -> None:
+    make.trilith(str(folder), "settings", "set", f"s3.domains={volumes.DOMAIN}")
+    block_until(lambda: volumes.serves_domain(url), retried=(OSError,))  # the API restarts
 
 
 def take_over(parent: Path) -> None:
@@ -174,9 +265,9 @@ def take_over(parent: Path) -> None:
 
 
 @contextmanager
-def _recorded_server(name: str, folders: list[Path], variables: dict[str, str]) -> Iterator[tuple]:
-    """The URL of a server, and a function that writes its contents file. All beside its folders is packed with them."""
-    url, parent = f"http://127.0.0.1:{free_ports(1)[0]}", folders[0].parent
+def _server(name: str, folders: list[Path], variables: dict[str, str]) -> Iterator[tuple]:
+    """The URL of a running server, and a function that writes its contents file."""
+    url = f"http://127.0.0.1:{free_ports(1)[0]}"
     root = variables["MINIO_ROOT_USER"], variables["MINIO_ROOT_PASSWORD"]
     line = [Path(sys.executable).with_name("trilith"), "server", *folders, "--address", url.removeprefix("http://")]
     with subprocess.Popen(line, env=os.environ | NO_STATE | variables) as server:
@@ -186,7 +277,14 @@ def _recorded_server(name: str, folders: list[Path], variables: dict[str, str]) 
         finally:
             server.terminate()
     assert server.returncode == 0
-    files = sorted(os.listdir(parent))
+
+
+@contextmanager
+def _recorded_server(name: str, folders: list[Path], variables: dict[str, str]) -> Iterator[tuple]:
+    """Like `_server`. After the server has stopped, pack the parent of its folders."""
+    with _server(name, folders, variables) as running:
+        yield running
+    files = sorted(os.listdir(parent := folders[0].parent))
     subprocess.run(
         ["tar", "--sparse", "--sort=name", "-C", parent, "-cJf", HERE / f"{name}.tar.xz", *files], check=True
     )
@@ -234,4 +332,6 @@ if __name__ == "__main__":
         make_volume(folder_count, base / f"volume-{folder_count}")
     if NUMBER >= 5:
         take_over(base / "minio")
+    if NUMBER >= 6:
+        make_growing_volume(base / "growing")
     make_cluster(base / "cluster", base / "backup")

@@ -31,6 +31,7 @@ RELEASES = (
     Release("dbe15e1d948ce901e0bd51c6b107f21ac6eb863e", "0.1.0", 3),
     Release("fbce56c27d91cbef3015bbd3b705bcd2f4555509", "0.2.0", 4),
     Release("dc667c001752021f2c68dad6c146a2cbc1fe653e", "0.3.0", 5),
+    Release("1619e5d60b80533928f9e5cff2fff6455b623565", "0.4.0", 6),
 )
 """The oldest first. Release number N has `interface-N.json` and `cluster-N.tar.xz` in this folder."""
 

@@ -1,7 +1,8 @@
 """One request for each route of both ports, with the response that only the route's handler gives.
 
 The requests of a list depend on each other and are sent in order. A route is written as in `interface-*.json`, where
-`b` stands for a bucket, `k` for a key, `j` for a job, `n` for another name, and `u` for an upload or a user.
+`b` stands for a bucket, `k` for a key, `j` for a job, `l` for a link, `n` for another name, and `u` for an upload or a
+user.
 """
 
 import json
@@ -30,6 +31,7 @@ _LIFECYCLE = {"Rules": [{"ID": "Recorded", "Status": "Enabled", "Filter": {}, "E
 _REPLICATION = {"Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::far"}}]}
 _PUT = {"op": "put", "bucket": "bucket", "key": "k", "base64": "AA=="}
 _CLONE = {"kind": "clone", "into": "clone", "at": "n"}
+_LINK = {"key": "k", "expires_s": 3600}
 _INVENTORY = {
     "Id": "n",
     "IsEnabled": True,
@@ -81,6 +83,11 @@ _BUCKET_SETTINGS = [
     Step("POST /buckets/b/inventories/n/reports", 202),
     Step("DELETE /buckets/b/inventories/n", 204),
     Step("GET /buckets/b/search", 200, '"key":"k"', query="?match=k"),
+    Step("PUT /buckets/b/public", 200, '"folder":"open/"', {"listing": True}, "?folder=open/"),
+    Step("DELETE /buckets/b/public", 200, '"access":"private"', query="?folder=open/"),
+    Step("POST /buckets/b/links", 201, "?trilith-link=", _LINK),
+    Step("GET /buckets/b/links", 200, '"links":[{'),
+    Step("DELETE /buckets/b/links/l", 204),
 ]
 
 _SNAPSHOTS_AND_JOBS = [
@@ -251,6 +258,7 @@ _CONSOLE = [
     *(step._replace(route=step.route.replace(" ", " /console/api/operator")) for step in _OPERATOR_API),
     Step("GET /console/api/operator/events", 200, '"events":['),
     Step("GET /console/api/operator/traffic", 200, '"samples":['),
+    Step("GET /console/api/operator/settings", 200, '"changed":['),
     Step("PUT /console/api/rest/buckets/b", 201),
     Step("PUT /console/api/rest/buckets/b/objects/k", 201, '"size":7', b"content"),
     Step("GET /console/api/rest/buckets/b/objects", 200, '"objects":[{"key":"k"'),
@@ -292,13 +300,13 @@ async def wrong_responses(cluster: WholeCluster, port: str) -> list[str]:
 
 async def _send_steps(cluster: WholeCluster, port: str, closed: str) -> list[str]:
     app = cluster.apps.object if port == "object port" else cluster.apps.operator
-    wrong, upload, job, ticket, cookie = [], "", "", b"", ""
+    wrong, upload, job, link, ticket, cookie = [], "", "", "", b"", ""
     for step in STEPS[port]:
         method, target = step.route.split(" ")
         path, mark, query = (target + step.query).partition("?")
         path = "/".join("bucket" if segment == "b" else segment for segment in path.split("/"))
         path = path.replace("/uploads/u", f"/uploads/{upload}").replace("/keys/k", "/keys/RECORDEDKEY")
-        path = path.replace("/jobs/j", f"/jobs/{job}")
+        path = path.replace("/jobs/j", f"/jobs/{job}").replace("/links/l", f"/links/{link}")
         body = json.dumps(step.body).encode() if isinstance(step.body, dict) else step.body
         body = body and body.replace(b"{closed}", closed.encode()).replace(b"{ticket}", ticket)
         credentials = {"x-console": "1", "cookie": cookie} if path.startswith("/console") else KEY
@@ -311,6 +319,8 @@ async def _send_steps(cluster: WholeCluster, port: str, closed: str) -> list[str
             upload = response.json["upload_id"]
         elif step.body is _CLONE:
             job = response.json["id"]
+        elif step.body is _LINK:
+            link = response.json["id"]
         elif step.shows == '"ticket"':
             ticket = urlencode({"ticket": response.json["ticket"]}).encode()
         cookie = response.headers.get("set-cookie", cookie).partition(";")[0]

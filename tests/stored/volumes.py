@@ -35,6 +35,9 @@ OBJECTS = {"inline": b"inline", "packed": 20 * _BLOCK, "file": 1100 * _BLOCK, "e
 *OLDER, NEWEST = range(4, len(RELEASES) + 1)
 """The numbers of the releases that have volumes."""
 
+GROWING = range(6, NEWEST + 1)
+"""The numbers of the releases that also have a volume that was stopped while it grew from one folder to four."""
+
 
 def name_of(count: int, release: int) -> str:
     """The name of the archive and of the contents file, for the volume of `count` folders of a release's number."""
@@ -63,6 +66,11 @@ def verify_contents(name: str, endpoint: str, root: tuple[str, str] = ROOT) -> N
 def verify_volume(count: int, endpoint: str, release: int = NEWEST) -> None:
     """Assert that the server has the contents, the user and the setting of that volume. Changes nothing."""
     verify_contents(name_of(count, release), endpoint)
+    verify_user_and_setting(endpoint)
+
+
+def verify_user_and_setting(endpoint: str) -> None:
+    """Assert that `READER` has exactly its permissions, and that the server serves `DOMAIN`. Changes nothing."""
     reader = client_at(endpoint, "s3", READER)
     for key, data in OBJECTS.items():
         assert reader.get_object(Bucket="photos", Key=key)["Body"].read() == data, key
